@@ -21,7 +21,7 @@ from decentral.graph.graph import columns_of
 
 from . import changing, layouts, measured, memory
 from .columns import drop_absent
-from .links import ENTRIES, MEASURED_MATRIX, Links, Options, of_matrix
+from .links import ENTRIES, MEASURED_MATRIX, WEIGHTS_IGNORED, Links, Options, of_matrix
 from .readings import Reading, choose, is_consistent, reversed_share
 
 ISOLATED = 1_000_000
@@ -63,7 +63,7 @@ def _of_networkx(format: str, graph: Any, by_id: bool = False) -> Links:
     links = _declared(format, nodes, [*graph.edges()], by_id, directed=graph.is_directed())
     links.edge_data = columns_of([graph.graph.get("edge_default", {}) | data for *_, data in graph.edges(data=True)])
     if any(weight != 1 for *_, weight in graph.edges(data="weight", default=1)):
-        links.notes.append("weights ignored")
+        links.notes.append(WEIGHTS_IGNORED)
     return links
 
 
@@ -239,7 +239,7 @@ def _sparse(matrix: Any) -> Links:
         raise ValueError("its matrix has NaN or infinity: give 0 where there is no edge")
     _check_size(a.shape[0], a.nnz)
     pairs = np.stack([a.row, a.col], axis=1).astype(np.int64)[a.data != 0]
-    notes = [] if np.isin(a.data, (0, 1)).all() else ["weights ignored"]
+    notes = [] if np.isin(a.data, (0, 1)).all() else [WEIGHTS_IGNORED]
     nodes = [*map(str, range(a.shape[0]))]
     return Links("sparse matrix", nodes, pairs, directed=True, twice=True, ordered=True, notes=notes, matrix=a)
 

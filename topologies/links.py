@@ -25,6 +25,7 @@ COORDINATES = "coordinates"
 """In `Options.measured`, it says that the lengths of the links follow from the nodes' latitudes and longitudes."""
 LATITUDES = ("latitude", "lat")
 LONGITUDES = ("longitude", "lon", "long", "lng")
+WEIGHTS_IGNORED = "weights ignored"
 MEASURED_MATRIX = "matrix of measurements"
 MOST_ROWS = 2000
 """The largest matrix of measurements. Each of its entries is a link."""
@@ -187,6 +188,9 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
         )
     graph.reading, graph.note = "; ".join(notes), links.warning
     graph.ignores_weights = links.ignores_weights
+    if WEIGHTS_IGNORED in links.notes and not links.warning:
+        graph.note = "the edge weights of the graph file are ignored: graph.weights sets the mixing matrix"
+        graph.ignores_weights = True
     return graph
 
 
@@ -257,7 +261,7 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     if np.diag(a).any():
         links.notes.append("diagonal ignored")
     if (a[joined] != 1).any():
-        links.notes.append("weights ignored")
+        links.notes.append(WEIGHTS_IGNORED)
     return links
 
 

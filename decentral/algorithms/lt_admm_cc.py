@@ -121,23 +121,12 @@ from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm import coupling, edge_correction, local_training, relaxation_limit, rescale_edges
-from decentral.algorithms.lt_admm_cc_edges import add_to_edges, has_last_term, take_estimate, update_edges
+from decentral.algorithms.lt_admm_cc_edges import State, add_to_edges, has_last_term, take_estimate, update_edges
 from decentral.algorithms.lt_admm_cc_variants import FormB, FormC, FormD, FormE, SlowDual, Sums
 from decentral.errors import ConfigError
-from decentral.estimators import Memory, Oracle
+from decentral.estimators import Oracle
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents, Arcs, Known
-
-
-@dataclass
-class State:
-    x: Agents
-    z: Arcs
-    u: Known | None
-    s: Arcs | None
-    r: Arcs | None
-    xh: Agents | None
-    memory: Memory | None
+from decentral.state import Agents
 
 
 @dataclass(frozen=True)

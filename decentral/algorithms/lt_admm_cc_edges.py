@@ -1,33 +1,46 @@
-"""The parts of LT-ADMM-CC's equation (6) that several forms share. Each works in place, in one pass over the arcs."""
+"""The state of LT-ADMM-CC, and the parts of its equation (6) that several forms share.
+
+Each part works in place, in one pass over the arcs. `method` is an `LTADMMCC`.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import Any
 
 from decentral.algorithms.base import auto
+from decentral.estimators import Memory
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.message import Message
 from decentral.state import Agents, Arcs, Known, blend
-
-if TYPE_CHECKING:
-    from decentral.algorithms.lt_admm_cc import LTADMMCC, State
 
 ZERO_SUM_RELAXATION = 0.9
 """The largest α with which form E has the last term of (6)."""
 
 
-def allows_last_term(method: LTADMMCC, d: int) -> bool:
+@dataclass
+class State:
+    x: Agents
+    z: Arcs
+    u: Known | None
+    s: Arcs | None
+    r: Arcs | None
+    xh: Agents | None
+    memory: Memory | None
+
+
+def allows_last_term(method: Any, d: int) -> bool:
     """Return whether the form and the compressor can use the last term of (6). Without compression, that term is zero."""
     is_lossy_and_unbiased = bool(method.compressor.omega(d))
     return method.form in ("A", "E") and is_lossy_and_unbiased
 
 
-def is_too_relaxed(method: LTADMMCC) -> bool:
+def is_too_relaxed(method: Any) -> bool:
     """Return whether the relaxation of form E rules out the last term of (6)."""
     return method.form == "E" and auto(method.relaxation, 0.5) > ZERO_SUM_RELAXATION
 
 
-def has_last_term(method: LTADMMCC, d: int) -> bool:
+def has_last_term(method: Any, d: int) -> bool:
     """Return whether (6) has its last term, for a model of d parameters."""
     return method.edge_update == "zero-sum" and allows_last_term(method, d) and not is_too_relaxed(method)
 

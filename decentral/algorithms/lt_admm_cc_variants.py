@@ -6,26 +6,23 @@ Forms B to D keep the edge variables of form A, and derive their first state fro
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Any
 
 import numpy as np
 
 from decentral.algorithms.lt_admm import edge_correction, local_training
-from decentral.algorithms.lt_admm_cc_edges import has_last_term, take_estimate, update_edges
+from decentral.algorithms.lt_admm_cc_edges import State, has_last_term, take_estimate, update_edges
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, blend
-
-if TYPE_CHECKING:
-    from decentral.algorithms.lt_admm_cc import LTADMMCC, State
 
 
 @dataclass(frozen=True)
 class FormB:
     """The correction uses x̂_i in place of x_i."""
 
-    method: LTADMMCC
+    method: Any
 
     def adapt_start(self, s: State) -> None:
         s.xh = s.x.copy()
@@ -53,7 +50,7 @@ class FormB:
 class FormC:
     """Each agent keeps its own z exactly."""
 
-    method: LTADMMCC
+    method: Any
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
         method = self.method
@@ -76,7 +73,7 @@ class FormC:
 class FormD:
     """Each arc carries one message, m_ij = z_ij − 2ρ x_i, which may be lost."""
 
-    method: LTADMMCC
+    method: Any
 
     def adapt_start(self, s: State) -> None:
         """The references are those of m_ij, which starts at −z_ij."""
@@ -120,7 +117,7 @@ class Sums:
 class FormE:
     """Only the model is sent, and two sums replace an agent's edge variables."""
 
-    method: LTADMMCC
+    method: Any
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> Sums:
         u = hood.starting_points(x)

@@ -91,7 +91,8 @@ class Spans(dict[int, Span]):
         before = self.ago(2)
         least = min(recent.least, latest)
         most = max(recent.most, latest)
-        if has_fallen(before.least, least):
+        is_noise = self.is_deep and not has_fallen(before.most, recent.most)  # The least of a floor may fall by chance.
+        if has_fallen(before.least, least) and not is_noise:
             return Trend.FALLS
         if latest < recent.least and recent.most < before.least:
             return Trend.CREEPS

@@ -104,7 +104,7 @@ def _print_note(console: Console, note: Note) -> None:
     emphasized, _ = note.parts
     line = need("rich.text", "the table").Text(note.line)
     line.stylize("bold", 0, len(emphasized))
-    console.print(line, soft_wrap="--set" in note.finding)  # Options must be copied in one piece.
+    console.print(line)
 
 
 def _empty_grid(title: str, *headings: str) -> Any:

@@ -39,6 +39,8 @@ PLAIN_VALUES = {
     "algorithm.warm_up": 0,
     "algorithm.cosine": 0,
     "algorithm.weight_decay": 0,
+    "algorithm.estimator.warm_up": 0,
+    "algorithm.estimator.cosine": 0,
 }
 """The keys that only some methods have, with the value at which they do nothing."""
 FREEDOMS = {"over-relaxation": "over-relaxation", "a longer dual step": "long dual step"}
@@ -128,6 +130,8 @@ def _used_settings(run: Run) -> dict[str, object]:
         if key.startswith("algorithm.") or ROLES.of(key) in (Role.FROM_THE_START, Role.FROM_NOW_ON):
             settings[key] = value
     settings |= flat(record.parameters, "algorithm.")
+    for key in _unused_keys(run) - PLAIN_VALUES.keys():
+        del settings[key]
     if record.data.name and "data.name" in settings:
         settings["data.name"] = record.data.name  # After a fallback, this is not the configured one.
     for key, plain in PLAIN_VALUES.items():
@@ -139,6 +143,15 @@ def _used_settings(run: Run) -> dict[str, object]:
         if freedom in (run.freedoms or ()):
             settings[name] = True
     return {key: value for key, value in settings.items() if key not in NOT_COMPARED and not STEP.fullmatch(key)}
+
+
+def _unused_keys(run: Run) -> set[str]:
+    """Return the parameters that the form of a run's method does not use. They have no recorded source."""
+    record = run.run_record
+    if not record.sources:
+        return set()
+    scalars = [key for key, value in record.parameters.items() if not isinstance(value, dict)]
+    return {f"algorithm.{key}" for key in scalars if key not in record.sources} - set(NOT_COMPARED)
 
 
 def _is_in_names(key: str, together: Sequence[Group]) -> bool:
@@ -195,6 +208,7 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
             below = {key for key in run.settings if key.startswith(f"{chosen}.")}  # as of algorithm.compressor
             keys |= below or {chosen}
             values.setdefault(chosen, used.get(chosen))  # config.toml omits some keys that have their default
+        keys -= _unused_keys(run)
         given, searched = [], []
         for key in filter(keys.__contains__, values):
             if values[key] != "auto":

@@ -47,7 +47,7 @@ def recorded_notes(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
 def recorded_cause(run: Run) -> str:
     """Return the words after "the run" for the cause of a poor result, with its remedy if trials have confirmed one."""
     if run.run_record.advice.tried:
-        return run.advice
+        return run.advice.replace(" --set ", " ")  # That option does not change a key that a study varies.
     if run.run_record.did_not_learn:
         return run.run_record.finding or "did not learn"
     return run.run_record.finding

@@ -143,6 +143,13 @@ class Row:
                 lowest.append(self.least_costs.get(run, costs).get(cost) or 0.0)
         return float(np.median(lowest or [0.0]))
 
+    def uncertainty(self, cost: str) -> float:
+        """Return the factor by which the `median` may be too high. It is 1 if the target was checked in every round."""
+        median, least = self.median(cost), self.lower_bound(cost)
+        if not (least and median):
+            return 1.0
+        return median / least
+
     def bounds(self, cost: str) -> Bounds | None:
         """Return what the runs show about the median of a cost.
 

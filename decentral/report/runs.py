@@ -234,7 +234,7 @@ class Run:
 
     @property
     def advice(self) -> str:
-        """The cause and a remedy if the run failed, as in "diverged because of ...", and otherwise ""."""
+        """What went wrong and a remedy if the run failed, and otherwise ""."""
         return self.run_record.advice.text
 
     @property

@@ -65,7 +65,7 @@ def test_show_config_says_what_a_run_then_does(config: Path, command: Command) -
     assert shown.status == 0, shown.err
     assert "56 bytes per arc" in shown.out  # 16 of framing, 5 numbers of 8
     assert "rank 2     agents 4, 5; neighbors on other ranks: 2" in shown.out
-    assert re.search(r"\n +step_size +0\.\d{1,5} +formula: ", shown.out)
+    assert re.search(r"\n +step_size +0\.\d{1,5} +formula\n", shown.out)
     assert re.search(r"\n +estimator +full +default\n", shown.out)
     assert not Path("results").exists()
     assert command("show", config, "--ranks", 7).status == 2

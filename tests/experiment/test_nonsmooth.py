@@ -7,7 +7,6 @@ from sklearn.linear_model import ElasticNet, Lasso
 
 import decentral
 from decentral import algorithms
-from decentral.cli import main
 from decentral.errors import ConfigError
 from tests.experiment import own_functions
 from tests.experiment.regression import AGENT, FUNCTIONS, X, Y, configured, iterates, run
@@ -71,12 +70,6 @@ def test_the_published_recursion_holds(tmp_path, name):
         np.testing.assert_allclose(x[k], np.sign(z) * np.maximum(np.abs(z) - 0.05, 0), atol=1e-12)
         change = step(x[k]) - step(x[k - 1])
         z += lazy @ (2 * x[k] - x[k - 1]) - x[k] - (change if name == "extra" else lazy @ change)
-
-
-def test_nids_and_lead_are_not_called_the_same_recursion(tmp_path, capsys):
-    for l1 in (0, 0.5):
-        assert main(["compare", *(str(run(tmp_path, name, l1=l1, rounds=50).folder) for name in ("nids", "lead"))]) == 0
-        assert ("same recursion" in capsys.readouterr().out) == (l1 == 0)
 
 
 def test_a_users_operator(tmp_path):

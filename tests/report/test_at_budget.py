@@ -111,11 +111,11 @@ def test_each_view_at_a_budget_equals_pandas(methods, at, metric):
     assert comparison.verdict()[:1] == "".join(winners)
 
     text, tex = terminal(comparison, columns=[metric]), latex_table(comparison, [metric], "rows")
-    on_page = dict(re.findall(r"<th>([A-C])[^<]*</th><td[^>]*>([^<]+)", page))
+    on_page = dict(re.findall(r"<th>([A-C])[^<]*</th><td data-value[^>]*>([^<]+)", page))
     assert list(on_page) == list((SIGNS[metric] * medians).sort_values(kind="stable").index)
     for printed in (
-        re.findall(r"(?m)^ [A-C] (?:\(\S+\))? +(\S+) *$", text),
-        re.findall(r"(?m)^[A-C](?: \(\S+\))? & (?:\\textbf\{)?(-?\d[\d.e-]*|--)", tex),
+        re.findall(r"(?m)^ [A-C] (?:\(\S+\))? +(\S+) *$", text.partition("settings that differ")[0]),
+        re.findall(r"(?m)^[A-C](?: \(\S+\))? & (?:\\textbf\{)?(-?\d[\d.e-]*|--)", tex.partition("bottomrule")[0]),
         [on_page[method] for method in medians.index],
     ):
         np.testing.assert_allclose(pd.to_numeric(printed, errors="coerce"), medians, rtol=5e-3)
@@ -144,7 +144,7 @@ def test_a_run_that_failed_in_its_set_up_has_no_value(two, at):
     (two / "B-0" / "trace.csv").unlink()
     (two / "B-0" / "run.json").write_text(json.dumps({"status": "failed", "label": "B", "why": "KeyError: 3"}))
     assert decentral.results(two, at=at)["reached"].tolist() == [True, False]
-    assert "B crashed (KeyError: 3)" in terminal(compared(two, at=at))
+    assert "B: crashed (KeyError: 3)" in terminal(compared(two, at=at))
 
 
 def test_an_earlier_record_and_a_later_divergence_get_notes(two):

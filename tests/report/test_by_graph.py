@@ -24,19 +24,14 @@ def outcomes(tmp_path_factory):
     }
 
 
-def test_the_verdict_ranks_the_graphs_and_gives_each_range(outcomes):
-    ranking, ranges = graph_verdict(compared(list(outcomes.values())))
-    assert ranking.startswith("By rounds, the best graph is complete, and the worst path. By bytes,")
-    for name in ("nids", "extra"):
-        few, many = outcomes[name, "complete"].rounds, max(outcomes[name, graph].rounds for graph in GRAPHS)
-        assert f"{METHODS[name]} has {few} on complete and {many} on " in ranges
-        assert f"(a factor of {many / few:.2f})" in ranges
-    assert "No communication missed the target on every graph" in ranges
+def test_the_verdict_ranks_the_graphs(outcomes):
+    (ranking,) = graph_verdict(compared(list(outcomes.values())))
+    assert "By rounds, the best graph is complete for all methods." in ranking
 
 
 def test_the_verdict_at_a_budget_and_for_one_graph(outcomes):
-    ranking, _ = graph_verdict(compared(list(outcomes.values()), at="rounds=10", metrics=["consensus"]))
-    assert ranking.startswith("By consensus after 10 rounds, the best graph is complete, and the worst path.")
+    (ranking,) = graph_verdict(compared(list(outcomes.values()), at="rounds=10", metrics=["consensus"]))
+    assert ranking.startswith("By consensus after 10 rounds, the best graph is complete for all methods, and the worst")
     assert graph_verdict(compared([outcomes[name, "ring"] for name in METHODS])) == []
 
 

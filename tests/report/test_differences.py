@@ -11,7 +11,7 @@ import pytest
 import decentral
 from decentral.report import Run, groups
 from decentral.report.comparison import compared
-from decentral.report.differences import differences
+from decentral.report.differences import differences, tuned_values
 from decentral.report.html import page_of
 from decentral.report.notes import UNTUNED
 from decentral.report.uneven import uneven
@@ -25,7 +25,7 @@ def ran(tmp_path):
     def run(name, batch=10, config=None, **keys):
         estimator = keys.pop("estimator", {"name": "saga", "batch": batch})
         algorithm = {"name": name, "step_size": 0.1, "mixing_step": 0.5, "estimator": estimator}
-        if name != "nids":
+        if name not in ("nids", "cold"):
             algorithm["reference_step"] = 1.0
         base = {"graph": "ring:4", "rounds": 1, "out": str(tmp_path), "record": {"metrics": list(TO)}}
         return Run.read(decentral.run(decentral.configure(algorithm=algorithm | keys, **base | (config or {}))).folder)
@@ -93,6 +93,18 @@ def test_who_chose_the_step_sizes(ran):
     assert UNTUNED not in compared([runs[0], ran("cedas", config=tuned)], TO).notes
 
 
+@pytest.mark.usefixtures("no_search")
+def test_a_key_that_the_form_does_not_use_is_not_shown(tmp_path):
+    def values(form):
+        algorithm = {"name": "lt-admm-cc", "form": form}
+        experiment = decentral.configure(
+            name="x-tuned", algorithm=algorithm, graph="ring:4", rounds=1, out=str(tmp_path)
+        )
+        return str(tuned_values(compared(decentral.run(experiment)).rows))
+
+    assert "relaxation" in values("E") and "relaxation" not in values("A")
+
+
 @pytest.mark.parametrize("how", [("--to", "grad_norm_sq_worst=1e3"), ("--at", "rounds=1")])
 def test_every_format_has_the_values(ran, command, tmp_path, how):
     runs = [ran("lead", momentum=0.5), ran("cedas")]
@@ -100,5 +112,5 @@ def test_every_format_has_the_values(ran, command, tmp_path, how):
     assert re.search(r"settings that differ.*momentum.*LEAD\* +0\.5 +given", command(*compare).out, re.S)
     assert re.search(r"LEAD\S* & 0\.5 & given", command(*compare, "--latex").out)
     assert "<th>LEAD*</th><td>0.5</td><td>given</td>" in page_of(compared(runs, TO), [])
-    assert json.loads(command(*compare, "--json").out)["uneven"] == ["momentum: 0.5 for LEAD; 0 for CEDAS"]
+    assert json.loads(command(*compare, "--json").out)["uneven"] == ["momentum: 0 for CEDAS; 0.5 for LEAD"]
     assert "LEAD* (momentum: 0.5; step sizes: given)" in command(*compare, "--csv").err

@@ -62,8 +62,8 @@ def test_a_study_keeps_its_order_and_tells_a_refusal_from_a_crash(command):
     assert study.status == 1 and "3 refused" in study.out
     text = command("compare", "results", "--latex", "--columns", "rounds", "--to", "gap=1e-10").out
     assert re.search(r"NIDS.* & DIGing.* & .*EXTRA", text)
-    assert re.findall(r"^(\w+) & -- & n/a & --", text, re.MULTILINE) == ["star", "complete", "ring"]
-    assert "DIGing did not run" in text and "crashed" not in text and "not recorded" not in text
+    assert re.findall(r"^(\w+) & [^&]*3 & n/a & [^&]*3", text, re.MULTILINE) == ["star", "complete", "ring"]
+    assert "DIGing: did not run" in text and "crashed" not in text and "not recorded" not in text
     refused = read_runs("results/s")[1]
     for why, expected in (("l1 needs a prox", "did not run"), ("KeyError: 'x'", "crashed")):
         older = replace(refused, record={"status": "failed", "why": why})
@@ -163,22 +163,19 @@ def test_the_problem_is_described_without_code(made):
     assert "is torch module, hidden=32 with" in html.page_of(compared([run], TO), [])
 
 
-def test_a_schedule_for_one_method_is_uneven(made):
+def test_a_schedule_for_one_method_is_shown(made):
     runs = [made("LEAD", "schedule.b = 9.0"), made("DPDC")]
-    assert "only LEAD used a step-size schedule: use the same for all methods" in uneven(groups(runs), TO)
+    assert uneven(groups(runs), TO) == ["schedule.b: 9 for LEAD; - for DPDC"]
 
 
 @pytest.mark.parametrize("key", ["decay", "warm_up", "cosine", "estimator.warm_up", "estimator.cosine"])
-def test_a_schedule_of_the_method_or_its_estimator_counts(made, key):
+def test_a_schedule_of_the_method_or_its_estimator_is_shown(made, key):
     def with_own(value):
         run = made("DPDC")
         return replace(run, config=run.config.replace("[algorithm]\n", f"[algorithm]\n{key} = {value}\n"))
 
-    assert "only DPDC used a step-size schedule: use the same for all methods" in uneven(
-        groups([made("LEAD"), with_own(9)]), TO
-    )
-    assert "schedule" not in str(uneven(groups([made("LEAD"), with_own(0)]), TO))
-    assert "schedule" not in str(uneven(groups([made("LEAD", "schedule.b = 9.0"), with_own(9)]), TO))
+    assert uneven(groups([made("LEAD"), with_own(9)]), TO) == [f"algorithm.{key}: 0 for LEAD; 9 for DPDC"]
+    assert uneven(groups([made("LEAD"), with_own(0)]), TO) == []
 
 
 def test_the_page_ranks_the_published_methods_apart(made):

@@ -11,7 +11,7 @@ from decentral import report
 from decentral.errors import ConfigError
 from decentral.report.compare import show
 from decentral.report.comparison import compared, of_rows
-from decentral.report.cost_plots import heading
+from decentral.report.cost_plots import aim
 from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
 from decentral.report.plots import convergence
@@ -67,7 +67,7 @@ def test_levels_may_be_zero_or_negative(scored):
     assert to == {"test_f1": 0}
     rows = report.table(runs, to)
     assert [row.median("rounds") for row in rows] == [1, None]
-    assert "≥ $0$" in heading(rows, to, 5)
+    assert "≥ $0$" in aim(rows, to)
     panel = convergence(report.groups(runs), metric="test_f1", to=to).axes[0]
     assert panel.get_yscale() == "linear" and panel.texts[0].get_text() == "target 0"
 

@@ -68,12 +68,25 @@ def runs_of(frame):
 
 
 def expected(frame, cost):
-    """The median, the count of successes and the winners, by graph and method."""
+    """The median, the count of successes, the median of what was spent so far, and the winners, by graph and method."""
     by_cell = frame.groupby(["graph", "method"])[cost]
     cells = pd.DataFrame({"median": by_cell.median(), "reached": by_cell.agg(lambda costs: (costs < 1e29).sum())})
     cells["median"] = cells["median"].where(cells["median"] < 1e20)
-    cells["wins"] = cells["median"] / cells.groupby("graph")["median"].transform("min") < 1.05
+    spent = LIMIT * frame["bytes_per_round"] ** (cost != "rounds")
+    least = frame[cost].mask(frame["outcome"] == "finished", spent).groupby([frame["graph"], frame["method"]]).median()
+    cells["least"] = least.where(least < 1e20, np.inf)
+    cells["wins"] = False
+    for (graph, method), median in cells["median"].dropna().items():
+        rivals = cells.loc[graph].drop(method)
+        is_tie = rivals["median"].notna() & (median < 1.05 * rivals["least"])
+        cells.loc[(graph, method), "wins"] = ((median <= rivals["least"]) | is_tie).all()
     return cells
+
+
+def text_of(median, least):
+    if np.isnan(median) and least < np.inf:
+        return f"> {number(least)}"
+    return number(median)
 
 
 def key_of(row):
@@ -91,7 +104,7 @@ def test_the_summary_equals_pandas_in_any_order(frame, random):
         for rows in table(runs), table(shuffled, sort="study"):
             assert len(rows) == len(cells)
             for row in rows:
-                median, reached, wins = cells.loc[key_of(row)]
+                median, reached, _, wins = cells.loc[key_of(row)]
                 assert row.median(cost) == (None if np.isnan(median) else median)
                 assert (row.reached, row.wins(cost)) == (reached, wins)
     assert summary(table(runs), TO) == summary(table(shuffled, sort="study"), TO)
@@ -123,24 +136,25 @@ def test_each_view_shows_the_summary(frame):
     runs, cells = runs_of(frame), expected(frame, "rounds")
     rows, seeds = table(runs, sort="study"), frame["seed"].nunique()
     assert [key_of(row) for row in rows] == list(cells.index)
-    texts = [number(median) for median in cells["median"]]
+    texts = [text_of(median, least) for median, least in zip(cells["median"], cells["least"], strict=True)]
     counts = [f"({reached}/{seeds})" if 0 < reached < seeds else "" for reached in cells["reached"]]
     wins = cells["wins"].tolist()
 
     terminal = io.StringIO()
     show(rows, TO, Console(file=terminal, width=80), columns=["rounds"], remarks=False)
-    printed = re.findall(r"(?m)^ [A-D] +(\(\S+\))? +(\S+) *$", terminal.getvalue())
+    printed = re.findall(r"(?m)^ [A-D] +(\(\S+\))? +((?:> )?\S+) *$", terminal.getvalue())
     assert printed == list(zip(counts, texts, strict=True))
 
     lines = re.findall(
-        r"& [A-D] ?(\(\S+\))? & (\\textbf\{)?([\d.]+|-)", latex_table(compared(runs), ["rounds"], "rows")
+        r"& [A-D] ?(\(\S+\))? & (\\textbf\{)?((?:> )?[\d.]+|-)",
+        latex_table(compared(runs), ["rounds"], "rows").replace(r"\textgreater{}", ">"),
     )
     assert [(count, bool(bold), text) for count, bold, text in lines] == list(zip(counts, wins, texts, strict=True))
 
     page = html.page_of(compared(runs), [])
     lines = re.findall(r'<th>[A-D] ?(\(\S+\))?</th><td data-value="[^"]*"( class="least")?>([^<]+)', page)
     ranked = [(counts[index], wins[index], texts[index]) for index in compared(runs).best_first()]
-    assert [(count, bool(bold), text) for count, bold, text in lines] == ranked
+    assert [(count, bool(bold), unescape(text)) for count, bold, text in lines] == ranked
     plotted = json.loads(re.search(r'id="data">(.*?)</script>', page)[1])["groups"]
     for group, median in zip(plotted, cells["median"].dropna().reindex(cells.index), strict=True):
         x = group["x"]["rounds"]
@@ -152,7 +166,7 @@ def test_each_view_shows_the_summary(frame):
         drawn = heat_map(runs, "rounds", footnotes=False).axes[0].texts
         assert [text.get_fontweight() == "bold" for text in drawn] == wins
         for cell, text, count in zip(drawn, texts, counts, strict=True):
-            assert cell.get_text().endswith(count) and (text == "-" or cell.get_text().split()[0] == text)
+            assert cell.get_text().endswith(count) and (text == "-" or cell.get_text().startswith(text))
 
 
 EVENTS = {

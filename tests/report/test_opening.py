@@ -38,22 +38,14 @@ def said(runs, to=None, at=None):
     return opening(comparison.rows, comparison.to)
 
 
-def test_the_sentence_names_the_winner_of_each_cost(runs):
+def test_the_opening_says_what_was_run_and_the_verdict_who_wins(runs):
     fast, slow, small = runs
-    assert said([slow, fast]).startswith(TASK)
-    assert said([slow, fast]).endswith(": Fast needed the fewest rounds and bytes to reach the target.")
-    assert said([small, slow]).endswith(
-        ": Slow and Small needed the fewest rounds to reach the target, and Small the fewest bytes (ties within 5 %)."
-    )
-    assert said([slow]).endswith(f": Slow reached the target in {slow.rounds:,} rounds.")
-
-
-def test_there_is_no_sentence_for_another_question_or_an_unfinished_run(runs):
-    assert said(runs, {"gap": 1e-3}) == ""
+    assert said([slow, fast]) == f"{TASK}random quadratics."
     assert said(runs, at="rounds=5") == ""
-    assert said(priced(runs, "1gbit,1ms", 1e-6)) == ""
-    unfinished = replace(runs[0], record=runs[0].record | {"status": "interrupted"})
-    assert said([unfinished, *runs[1:]]) == ""
+    assert (
+        compared([slow, fast]).verdict().startswith("Fast needs the fewest bytes, rounds and gradients. Slow needs 2")
+    )
+    assert compared([small, slow]).verdict().endswith("Slow and Small need the fewest rounds and gradients.")
 
 
 def test_a_page_has_the_sentence_the_plot_the_table_and_then_the_notes(runs):

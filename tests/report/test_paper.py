@@ -16,7 +16,6 @@ from decentral.report.figures import add_footnotes
 from decentral.report.html import page_of
 from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
-from decentral.report.plots import pictures
 from decentral.report.tidy import by_run
 
 TO = {"grad_norm_sq": 1e-10}
@@ -113,8 +112,7 @@ def test_a_table_in_a_pipe_has_80_columns_and_whole_numbers(command, write_run, 
 @pytest.mark.core
 def test_each_method_and_family_has_a_line_over_the_agents(sizes):
     panel = Figure().add_subplot()
-    (note,) = draw("agents", sizes, panel)
-    assert note.startswith("LEAD and DPDC") and "quantiz" in note
+    assert draw("agents", sizes, panel) == []
     labels = [text.get_text() for text in panel.get_legend().get_texts()]
     assert labels == ["LEAD, ring", "DPDC, ring", "LEAD, star", "DPDC, star"]
     lines = [line for line in panel.lines if line.get_label() in labels]
@@ -159,42 +157,15 @@ def test_the_network_is_a_setting_and_omitted_keys_have_their_defaults(made):
     assert by_run(compared([runs[0], made("LEAD", "published = true")]))["published"] == [False, True]
 
 
-@pytest.mark.parametrize(
-    ("other", "note"),
-    [
-        (COLD, "LEAD and COLD are the same recursion at these settings."),
-        (COLD | {"step_size": 0.2}, "LEAD and COLD are the same recursion at these settings, apart from step sizes."),
-        (
-            LEAD | {"name": "cedas", "reference_step": 0.9},
-            "LEAD and CEDAS are the same recursion at these settings, apart from step sizes.",
-        ),
-        (COLD | {"compressor": "quantize:4"}, None),
-        (LEAD | {"name": "cedas", "decay": 0.1}, None),
-        ({"name": "nids", **STEPS}, None),
-    ],
-)
-def test_the_same_recursion_gets_a_note(tmp_path, other, note):
-    rows = table([ran(tmp_path, LEAD), ran(tmp_path, other)], TO)
-    rows.sort(key=lambda row: row.group.method != "LEAD")
-    assert cautions(rows) == ([note] if note else [])
-
-
-def test_other_methods_on_one_curve_get_a_note(made):
-    lead, nids = made("LEAD"), made("NIDS")
-    nids.record["algorithm"] = "mine"
-    assert cautions(table([lead, nids])) == ["LEAD and NIDS have the same curve at these settings."]
-    nids.trace["consensus"] *= 1.01
-    assert cautions(table([lead, nids])) == []
-
-
 def test_a_run_without_bytes_and_a_crash_get_notes_everywhere(made):
     silent, crashed = made("LEAD"), made("D-PSGD")
     silent.trace["wire_bytes"] = np.zeros(silent.rows)
     runs = [silent, replace(crashed, record=crashed.record | {"status": "failed", "why": "KeyError"})]
     assert cautions(table(runs)) == [
+        "D-PSGD: crashed (KeyError).",
+        "D-PSGD: the step is larger than 1/(2L).",
         "LEAD sent no bytes: no agent communicated with another.",
-        "D-PSGD crashed (KeyError). A crash counts as a miss, but says nothing about convergence.",
     ]
-    below = " ".join(text.get_text() for text in pictures(runs, TO)[0].figure.texts)
-    for text in (latex_table(of_rows(table(runs), TO)), page_of(compared(runs, TO), []), below):
-        assert "LEAD sent no bytes" in text and "D-PSGD crashed" in text
+    caption = " ".join(draw("rounds", runs, Figure().add_subplot(), to=TO))
+    for text in (latex_table(of_rows(table(runs), TO)), page_of(compared(runs, TO), []), caption):
+        assert "LEAD sent no bytes" in text and "D-PSGD: crashed" in text

@@ -80,7 +80,7 @@ def test_study_and_compare_say_once_that_edge_weights_are_ignored(command, tmp_p
 def test_a_run_records_the_warnings_about_data_that_an_earlier_run_has_loaded(tmp_path):
     rng = np.random.default_rng(0)
     table = np.column_stack([np.arange(40), rng.normal(size=(40, 2)), rng.integers(2, size=40)])
-    np.savetxt(tmp_path / "d.csv", table, delimiter=",", header="id,a,b,y", comments="", fmt="%g")
+    np.savetxt(tmp_path / "d.csv", table, delimiter=",", header="id,a,b,label", comments="", fmt="%g")
     keys = {"data": {"path": str(tmp_path / "d.csv")}, "graph": "ring:4", "rounds": 1, "out": str(tmp_path)}
     recorded = []
     for step_size in (1e-4, 2e-4):

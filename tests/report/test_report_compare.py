@@ -173,7 +173,7 @@ def test_the_printed_table_is_whole_at_eighty_columns_and_says_why_not(nine):
     text = out.getvalue()
     assert "…" not in text and max(map(len, text.splitlines())) <= 80
     (line,) = [line for line in text.splitlines() if line.startswith(" LT-ADMM-CC")]
-    assert line.split() == ["LT-ADMM-CC*", "154", "3,133,900", "88.1", "kB", "1", "313,698", "0.08502", "8.8e-11"]
+    assert line.split() == ["LT-ADMM-CC*", "154", "3,133,900", "88.1", "kB", "1", "313,698", "8.8e-11"]
     assert "not reached in 1,500 rounds" in " ".join(text.split()) and "floor" not in text
     show(table(read_runs(nine)), TO, Console(file=out, width=40))
     assert "…" not in out.getvalue()

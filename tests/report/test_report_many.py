@@ -18,7 +18,6 @@ from decentral.logs import byte_text
 from decentral.report import Group, Row, Run, cost_plots, groups, read_runs, report, show, summary, table
 from decentral.report.choice import at_their_best
 from decentral.report.comparison import compared, of_rows
-from decentral.report.differences import differences
 from decentral.report.figures import Picture, looks_of
 from decentral.report.html import page_of
 from decentral.report.latex import latex_table
@@ -72,7 +71,7 @@ def test_tables_have_the_spectral_gap_and_how_far_a_miss_came(
     never = {"gap": 1e-300}
     show(rows := table(study, never), never)
     assert "spectral gap 0.33" in capsys.readouterr().out
-    assert f"-- & -- & -- & {rows[0].best:.1e} " in latex_table(of_rows(rows, never), methods="rows", width="page")
+    assert f" & {rows[0].best:.1e} " in latex_table(of_rows(rows, never), methods="rows", width="page")
     assert "& best" not in latex_table(of_rows(table(study), {"gap": 1e-3}))
     mixed = [replace(row, group=replace(row.group, place={"graph.agents": k % 2})) for k, row in enumerate(rows)]
     mixed.sort(key=lambda row: row.group.where)  # two graphs below each heading
@@ -182,45 +181,28 @@ def fabricate(rounds: dict[str, list[int | None]]) -> list[Row]:
 
 
 def test_the_summary_compares_the_medians() -> None:
-    rows = fabricate({"A": [10, 20, 30], "B": [30, 50, 60], "C": [1, None, None]})
-    assert (
-        summary(rows)
-        == "A needs 2.5 times fewer bytes than B, median of 3 seeds. B needs 2.4 times fewer gradients than A."
-    )
-    assert rows[2].reached == 1 and rows[2].spread["rounds"] == (None, None, None)
-    assert summary(fabricate({"A": [10], "B": [26]})).startswith("A needs 2.6 times fewer bytes than B. ")
-    assert summary(fabricate({"A": [10], "B": [None]})) == "Only A reaches the target."
-    assert summary(fabricate({"A": [10, None], "B": [None, None]})) == "Only A reaches the target, in 1 of 2 runs."
+    rows = fabricate({"A": [10, 20, 30], "B": [30, 50, 60]})
+    expected = "A needs the fewest bytes and rounds. B needs 2.5 times as many bytes. B needs the fewest gradients."
+    assert summary(rows) == expected
+    assert summary(rows, first="gradients").startswith("B needs the fewest gradients. A needs 2.4 times")
+    (row,) = fabricate({"C": [1, None, None]})
+    assert row.reached == 1 and row.spread["rounds"] == (None, None, None)
+    assert "do not decide between A and B" in summary(fabricate({"A": [10], "B": [None]}))  # B has recorded nothing.
 
 
-def test_a_method_of_ones_own_is_always_named() -> None:
+def test_a_method_of_ones_own_is_held_against_the_best() -> None:
     rows = fabricate({"A": [10], "B": [26], "Mine": [40]})
     assert "Mine needs 4 times" not in summary(rows)
     rows[2].group.runs[0].record["files"] = {"algorithm": "12345678"}
-    assert summary(rows) == (
-        "A needs 2.6 times fewer bytes than B. Mine needs 4 times as many bytes as A, and 1.5 times as many bytes as B; "
-        "Mine needs 3.9 times fewer gradients than A."
-    )
-    rows = fabricate({"A": [10], "B": [26], "Mine": [None]})
-    rows[2].group.runs[0].record["files"] = {"algorithm": "12345678"}
-    assert "than B. Mine does not reach the target; B needs" in summary(rows)
+    assert "Mine needs 4 times as many bytes" in summary(rows)
 
 
 def test_the_table_and_the_summary_have_the_same_ratio(study: list[Run]) -> None:
-    """The median over the seeds, which is not the ratio of the medians."""
     first, second, *_ = table([run for run in study if run.settings["graph.topology"] == "ring"])
     least, most = sorted([first, second], key=lambda row: row.ratio or np.inf)
     assert least.ratio == 1 and most.ratio is not None
-    said = f"{least.group.label} needs {most.ratio:.2g} times fewer bytes than {most.group.label}, median of 3 seeds"
+    said = f"{most.group.label} needs {most.ratio:.2g} times as many bytes"
     assert said in summary([first, second])
-
-
-def test_a_run_that_was_stopped_is_no_failure() -> None:
-    (row,) = fabricate({"A": [10, 20, 30, None]})
-    assert row.spread["rounds"][2] is None
-    row.group.runs[3].record["status"] = "interrupted"
-    (row,) = [Row(row.group, row.costs, None)]
-    assert row.spread["rounds"] == (15, 20, 25) and row.reached == 3
 
 
 def test_a_method_whose_file_has_changed_is_another_curve(tmp_path: Path) -> None:
@@ -271,8 +253,8 @@ def test_a_run_that_diverges_after_the_target_gets_a_note(study: list[Run]) -> N
     later = [
         replace(run, record=run.record | {"status": "diverged"} if run is study[0] else run.record) for run in study
     ]
-    (said,) = recorded_notes(table(later), {"gap": 1e-3})
-    assert said.who == study[0].label and "reached the target, then diverged" in said.finding
+    (said,) = [note for note in recorded_notes(table(later), {"gap": 1e-3}) if "then diverged" in note.finding]
+    assert said.who == f"{study[0].label} on ring (1 of 3 runs):"
 
 
 def test_an_error_that_grows_again_is_no_floor(study: list[Run]) -> None:
@@ -286,7 +268,7 @@ def test_an_error_that_grows_again_is_no_floor(study: list[Run]) -> None:
         )
     ]
     missed, left = (str(recorded_notes(table(rows, to), to)) for to in ({"gap": 1e-9}, {"gap": 1e-5}))
-    assert "gap rose again to 1" in missed and "bias" not in missed and "left it again in 1 of 1 runs" in left
+    assert "not reached in 99 rounds: best 1e-06" in missed and "bias" not in missed and "left it again" in left
 
 
 def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: list[Run]) -> None:
@@ -300,8 +282,8 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
         for run in study
     ]
     rows = table([*study, *tuned], own)
-    assert summary(rows, own).count("(tuned)") >= 2
-    assert summary(rows, {"gap": 1e-2}).startswith("Step sizes were tuned for gap ≤ 0.001, so this table does not rank")
+    assert "Step sizes were tuned" not in summary(rows, own)
+    assert summary(rows, {"gap": 1e-2}).endswith("Step sizes were tuned for gap ≤ 0.001.")
 
 
 @pytest.mark.core
@@ -329,21 +311,6 @@ def made_up(name: str, method: str, rounds: tuple[int, ...]) -> Row:
     return Row(Group(method, name, {}, {}, runs, tuple(range(len(rounds)))), costs, 1.0)
 
 
-def test_the_summary_counts_the_seeds_that_contradict_it() -> None:
-    rows = [made_up("A", "A", (10, 10, 10, 30, 0)), made_up("B", "B", (20,) * 5)]
-    said = "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of them."
-    assert summary(rows) == f"{said} A missed the target with 1 of 5 seeds."
-    assert [row.label for row in rows] == ["A (4/5)", "B"]
-    rows = [made_up("A", "A", (20, 20, 20)), made_up("B", "B", (40, 40, 40)), made_up("C", "C", (41, 41, 5))]
-    assert summary(rows).endswith("than B and C, median of 3 seeds, but more in 1 of them.")
-
-
-@pytest.mark.parametrize(("tuned", "named"), [((20, 0, 0), "B,"), ((40, 40, 40), "B,"), ((20, 20, 0), "B-tuned,")])
-def test_a_baseline_does_not_lose_by_its_tuning(tuned: tuple[int, ...], named: str) -> None:
-    rows = [made_up("A-tuned", "A", (10, 10, 10)), made_up("B-tuned", "B", tuned), made_up("B", "B", (30, 30, 30))]
-    assert f"than {named}" in summary(rows)
-
-
 def test_a_method_has_the_same_color_in_every_figure() -> None:
     one, two = (
         looks_of([made_up(name, name, (1,)).group for name in names])
@@ -360,8 +327,8 @@ def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
         to = run.record["target"]
         return " ".join([*(note.finding for note in recorded_notes(table([run]), to)), *uneven(groups([run]), to)])
 
-    assert "the worst agent was at least" in said("ring:16") and not said("complete:16")
-    assert " of consensus" in said("ring:16", consensus=1e-9)  # the floor that keeps it from the target
+    assert "only the mean model met the target" in said("ring:16") and not said("complete:16")
+    assert "consensus ends at" in said("ring:16", consensus=1e-9)  # the metric that has missed its level
 
 
 def test_a_compressor_without_bits_has_none_in_its_label(tmp_path: Path) -> None:
@@ -380,17 +347,6 @@ def test_the_page_tells_of_each_problem_by_itself(study: list[Run]) -> None:
     assert "The problems are logistic with 7 unknowns; " in text and "shared by 4 to 6 agents on 2 graphs" in text
 
 
-@pytest.mark.core
-def test_a_baseline_that_was_tuned_for_bytes_keeps_its_fewer_gradients() -> None:
-    def row(name: str, sent: int, gradients: int) -> Row:
-        return replace(
-            made_up(name, name[0], (1,)), costs=({"rounds": sent, "bytes_per_agent": sent, "gradients": gradients},)
-        )
-
-    said = summary([row("A-tuned", 40, 10), row("B-tuned", 10, 80), row("B", 20, 30)])
-    assert said == "B-tuned needs 4 times fewer bytes than A-tuned. A-tuned needs 3 times fewer gradients than B."
-
-
 def test_files_of_figures_may_leave_their_titles_to_a_caption(
     study: list[Run], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -402,12 +358,13 @@ def test_files_of_figures_may_leave_their_titles_to_a_caption(
         assert ("a title" in (tmp_path / "gap.svg").read_text()) == titles
 
 
-def test_the_summary_takes_the_best_variant_of_a_rival_for_each_cost() -> None:
+def test_the_summary_names_the_best_row_for_each_cost() -> None:
     rows = [
         replace(made_up(name, name[0], (1,)), costs=({"rounds": 10, "gradients": gradients, "bytes_per_agent": sent},))
         for name, gradients, sent in (("A4", 300, 10), ("A8", 200, 20), ("B", 100, 40))
     ]
-    assert summary(rows) == "A4 needs 4 times fewer bytes than B. B needs 2 times fewer gradients than A8."
+    assert summary(rows).startswith("A4 needs the fewest bytes.")
+    assert summary(rows).endswith("A4, A8 and B need the fewest rounds. B needs the fewest gradients.")
 
 
 @pytest.mark.core
@@ -434,14 +391,6 @@ def test_studies_with_the_same_settings_are_both_drawn() -> None:
 
 
 @pytest.mark.core
-def test_a_method_of_ones_own_is_held_against_each_baseline() -> None:
-    rows = fabricate({"A": [10, 10, 10], "Mine": [20, 20, 40], "B": [30, 30, 30]})
-    rows[1].group.runs[0].record["files"] = {"algorithm": "12345678"}
-    assert "Mine needs 1.5 times fewer bytes than B, but more in 1 of 3;" in summary(rows)
-    assert summary(rows, first="gradients").startswith("B needs 1.5 times fewer gradients than Mine")
-
-
-@pytest.mark.core
 def test_the_expected_rate_falls_on_a_logarithmic_axis_too(study: list[Run]) -> None:
     """A line with only two points, the first at round 0, would be horizontal on such an axis."""
     figure = convergence(groups(study), to={"grad_norm_sq": 1e-8})
@@ -464,14 +413,6 @@ def test_two_settings_are_rows_and_columns(study: list[Run]) -> None:
     assert [panel.get_title() for panel in convergence(together).axes] == [
         f"{name}, {n} agents" for n in (16, 64) for name in names
     ]
-
-
-def test_what_decides_the_costs_is_said_where_it_does_not_vary(write_run, tmp_path: Path) -> None:
-    write_run(tmp_path / "a", "LT-ADMM-CC", edit={"parameters": {"local_steps": 5}})
-    write_run(tmp_path / "b", "LEAD")
-    rows = table(read_runs(tmp_path))
-    assert differences([row.group for row in rows]).lines["LT-ADMM-CC"][0] == "5"
-    assert "local steps" in latex_table(of_rows(rows, {"grad_norm_sq": 1e-10}))
 
 
 def test_the_size_of_a_compressor_is_named_where_compressors_vary(write_run, tmp_path: Path) -> None:

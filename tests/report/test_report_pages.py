@@ -71,7 +71,7 @@ def test_the_page_says_what_was_compared_and_how_to_go_on(reported):
         "logistic regression with l2 weight 0.1 with 123 unknowns on a9a (32,561 samples)",
         "8 agents on the graph ring:8 (split: sorted by label)",
         "by 8 MPI ranks on node01 with decentral 0.1.0, python 3.11.9",
-        "not reached: error floor 3.6e-05 (a constant step keeps a bias where the agents&#39; data differ)",
+        "not reached in 1,500 rounds: best ",
         "<b>compressor.bits</b> 8",
         "warm start: one gradient step before round 1",
         "mpirun -n 8 python -m decentral run ring.toml --set algorithm.name=cold",

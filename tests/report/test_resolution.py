@@ -8,7 +8,6 @@ import pytest
 from decentral.report import Run
 from decentral.report.comparison import compared
 from decentral.report.graph_verdict import graph_verdict
-from decentral.report.verdict import opening
 
 
 @pytest.fixture
@@ -25,29 +24,25 @@ def arriving(write_run, tmp_path):
 @pytest.mark.parametrize(
     ("lead", "cedas", "said"),
     [
-        ((67, 50), (94, 50), "CEDAS and LEAD cannot be ranked by bytes"),
-        ((67, 50), (80, 1), "CEDAS and LEAD cannot be ranked by bytes"),
-        ((100, 50), (101, 50), "LEAD and CEDAS cannot be ranked by bytes"),
-        ((67, 50), (290, 50), "LEAD needs 3 times fewer bytes"),
-        ((99, 2), (100, 2), "CEDAS and LEAD need about as many bytes"),
+        ((67, 50), (94, 50), "do not decide between CEDAS and LEAD"),
+        ((67, 50), (80, 1), "do not decide between CEDAS and LEAD"),
+        ((67, 50), (290, 50), "LEAD needs the fewest bytes, rounds and gradients. CEDAS needs at least 2.5 times"),
+        ((99, 2), (100, 2), "CEDAS and LEAD need the fewest bytes"),
     ],
 )
 def test_methods(arriving, lead, cedas, said):
-    comparison = compared([arriving(*lead), arriving(*cedas, "CEDAS")])
-    assert comparison.verdict().startswith(said)
-    assert ("fewest" in opening(comparison.rows, comparison.to)) == ("cannot" not in said)
+    assert said in compared([arriving(*lead), arriving(*cedas, "CEDAS")]).verdict()
 
 
 @pytest.mark.parametrize(
-    ("rounds", "ranking", "dependence"),
+    ("rounds", "ranking"),
     [
-        ((94, 67, 86), "the graphs cannot be ranked", "LEAD has 51 to 100, with no known order of the graphs."),
-        ((294, 67, 86), "the best graph is one of path and star, and the worst ring.", "251 to 300 on ring"),
-        ((294, 67, 286), "the best graph is star, and the worst one of path and ring.", "a factor of at least 2.51"),
+        ((94, 67, 86), "the runs do not decide between the graphs path, ring and star."),
+        ((294, 67, 86), "the runs do not decide between the graphs path and star, and the worst is ring."),
+        ((294, 67, 286), "the best graph is star."),
     ],
 )
-def test_graphs(arriving, rounds, ranking, dependence):
+def test_graphs(arriving, rounds, ranking):
     runs = [arriving(needed, 50, graph=graph) for needed, graph in zip(rounds, ("ring", "star", "path"), strict=True)]
-    first, second = graph_verdict(compared(runs))
-    assert first.startswith(f"By rounds, {ranking}")
-    assert dependence in second
+    (verdict,) = graph_verdict(compared(runs))
+    assert verdict.startswith(f"By bytes, {ranking}")

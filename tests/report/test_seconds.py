@@ -61,8 +61,8 @@ def test_the_table_begins_with_the_fastest_method_and_graph(folder, ends, comman
     ratios = in_order["expected"] / in_order.groupby("graph")["expected"].transform("min")
     np.testing.assert_allclose([float(line[-2]) for line in lines], ratios, rtol=1e-2)
     text, first = " ".join(out.split()), ends.iloc[0]
-    assert f"Fastest of all, after {first.expected:.4g} modelled seconds: {first.label} on {first.graph}" in text
-    assert "times fewer modelled seconds than short" in text
+    assert f"Fastest of all: {first.label} on {first.graph}" in text
+    assert "long needs the least time" in text
     assert f"Modelled seconds on {NETWORK}, where a sample's gradient takes 0.001 s." in text
 
 
@@ -134,7 +134,7 @@ def test_a_configured_network_has_seconds_too(tmp_path, command: Command):
     trace = pd.read_csv(runs[0] / "trace.csv")
     frame = decentral.results(runs[0], at="seconds=1")
     assert frame["rounds"][0] == trace[trace["modelled_seconds"] <= 1]["round"].max() > 0
-    assert "times fewer modelled seconds than short" in " ".join(command("compare", *runs).out.split())
+    assert "long needs the least time" in " ".join(command("compare", *runs).out.split())
     assert re.search(r"modelled time [\d.]+ s, measured", command("run", runs[0] / "config.toml", "--force").out)
 
 
@@ -145,7 +145,7 @@ def test_times_of_other_units_or_networks_are_not_ranked(tmp_path, command: Comm
         stored(tmp_path, "long", "ring:6", time=time),
     ]
     text = " ".join(command("compare", *runs).out.split())
-    assert "the modelled times are not comparable" in text and "fewer modelled seconds" not in text
+    assert "the modelled times are not comparable" in text and "least time" not in text
     assert not any(row.wins("modelled") for row in table(runs))
     text = " ".join(command("compare", *runs, *OPTIONS).out.split())  # as the note advises
-    assert "not comparable" not in text and "fewer modelled seconds" in text
+    assert "not comparable" not in text and "least time" in text

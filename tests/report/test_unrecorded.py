@@ -85,7 +85,7 @@ def test_a_looser_target_has_unknown_costs(made, late):
 def test_no_method_wins_against_one_with_unknown_costs(made):
     comparison = compared([made(every=1), made("NIDS", every=1), made("CEDAS")], {WORST: 1e-3})
     assert not any(cell.is_best for column in comparison.columns for cell in column.cells)
-    assert comparison.verdict() == ""
+    assert "do not decide" in comparison.verdict() and "fewest" not in comparison.verdict()
 
 
 def test_a_looser_target_keeps_the_costs_of_a_metric_that_is_recorded_regularly(made):

@@ -1,6 +1,7 @@
 """Advice after a failed run. The tests take the remedy from the output, and follow it."""
 
 import html
+import json
 import re
 import shlex
 import shutil
@@ -52,7 +53,7 @@ def remedy_in(text):
     "settings, finding, keys",
     [
         ("published=true algorithm.compressor=rand-k:8", "diverged. A trial", ["compressor"]),
-        ("algorithm=lead algorithm.compressor=absolute", "stalled. A trial", ["compressor"]),
+        ("algorithm=lead algorithm.compressor=absolute", "became unstable. A trial", ["compressor"]),
         ("algorithm.dual_step=5 algorithm.step_size=0.05 network.loss=0.2", "diverged. A trial", ["dual_step"]),
         ("algorithm=extra algorithm.mixing_step=50 algorithm.step_size=99", "diverged", ["step_size", "mixing_step"]),
         ("algorithm=nids algorithm.step_size=1e-7", "did not learn (with the given step sizes). A", ["step_size"]),
@@ -145,11 +146,12 @@ def views(command, study):
 def test_study_compare_and_report_show_the_remedy(command):
     vary = '[study.vary]\nalgorithm.compressor = ["rand-k:8"]\n'
     Path("grid.toml").write_text(f"published = true\n{CONFIG}{vary}")
-    printed, of_the_run, *reports = views(command, "grid")
-    (remedy,) = {tuple(remedy_in(text)) for text in (printed, *reports)}
-    assert command("study", "grid.toml", "--workers", 1, *(f"--set={one}" for one in remedy)).status == 0
-    assert list(decentral.results("results/grid")["status"]) == ["target"]
-    cured = decentral.run(load("run.toml", ["published=true", "algorithm.compressor=rand-k:8", *remedy_in(of_the_run)]))
+    texts = list(views(command, "grid"))
+    (file,) = Path("results/grid").glob("*/run.json")
+    (remedy,) = json.loads(file.read_text())["advice"]["set"]
+    for text in texts:
+        assert re.search(rf"A trial reached the target in \d+ rounds with {remedy}", " ".join(text.split()))
+    cured = decentral.run(load("run.toml", ["published=true", "algorithm.compressor=rand-k:8", remedy]))
     assert cured.status == "target" and not cured.record["variant"]
 
 
@@ -188,7 +190,7 @@ def test_a_tuning_that_began_with_the_wrong_start_says_so(command, spoiled, monk
     ],
 )
 def test_a_warning_names_a_limit_that_the_setting_exceeds(settings, warning):
-    (found,) = decentral.setup(load("run.toml", settings.split()), formulas=True).warnings
+    found, *_ = decentral.setup(load("run.toml", settings.split()), formulas=True).warnings
     assert warning in found
 
 

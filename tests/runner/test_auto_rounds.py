@@ -16,6 +16,7 @@ from decentral.metrics.objective import Objective
 from decentral.neighborhood.ranks import Ranks
 from decentral.report.comparison import compared
 from decentral.runner import Silent, attempt
+from decentral.runner.target_checks import TargetChecks
 from decentral.transport.liveness import local_work
 from decentral.transport.watchdog import watch
 
@@ -152,22 +153,26 @@ def test_many_agents_are_evaluated_only_to_confirm_the_target(tmp_path, monkeypa
     points, at, gradients = [], Objective.at, Objective.gradients
     monkeypatch.setattr(Objective, "at", lambda self, x: points.append(len(x)) or at(self, x))
     monkeypatch.setattr(Objective, "gradients", lambda self, x: points.append(len(x)) or gradients(self, x))
+    checks, sift = [], TargetChecks.sift
+    monkeypatch.setattr(TargetChecks, "sift", lambda self, *more: checks.append(self) or sift(self, *more))
     outcome = decentral.run(job(tmp_path, graph="torus:8x8", data=(X, Y), l2=0.001))
     rows = len(outcome.trace["round"])
     assert outcome.status == "target" and 8 < rows < outcome.rounds / 8
     assert 63 <= sum(count for count in points if count > 1) < 2 * 64
-    assert points.count(1) <= 3 * rows  # the mean model, a suspect, and a direction of the bound
+    # A row evaluates the mean model, a suspect, and a direction of the bound. A false alarm evaluates the last two.
+    assert points.count(1) <= 3 * rows + 2 * checks[-1].approach.false_alarms
+    assert checks[-1].approach.false_alarms < rows
 
 
 def test_comparisons_have_curves_and_state_a_coarse_resolution(tmp_path):
     outcomes = [decentral.run(job(tmp_path, method)) for method in ({}, {"name": "lead", "local_steps": 20})]
     comparison = compared(outcomes)
     text = " ".join(note.line for note in comparison.notes)
-    assert comparison.curve_metric == "grad_norm_sq" and "checked only in some rounds" not in text
+    assert comparison.curve_metric == "grad_norm_sq" and "checks of the target" not in text
     assert "samples per round" not in text and "well before" not in text
     assert "unknown cost" in " ".join(note.line for note in compared(outcomes, {WORST: 1e-3}).notes)
     coarse = decentral.run(job(tmp_path, every=20))
-    (note,) = (note.line for note in compared([coarse]).notes if "checked only" in note.line)
+    (note,) = (note.line for note in compared([coarse]).notes if "checks of the target" in note.line)
     assert f"up to {19 / coarse.rounds:.0%} of a run apart" in note
 
 

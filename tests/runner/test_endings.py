@@ -93,9 +93,9 @@ NOISY = {"algorithm": "lead", "mixing_step": 1.0, "reference_step": 0.5, "l2": 0
     ("keys", "cause"),
     [
         ({"target": {"error_rate": 0.01}}, Cause.SOLVED),
-        ({"dtype": "float32", "target": {WORST: 1e-22}}, Cause.ROUNDING),
+        ({"dtype": "float32", "l2": 0.1, "target": {WORST: 1e-22}}, Cause.ROUNDING),
         (NOISY | {"compressor": {"name": "absolute", "step": 1e-1}}, Cause.OSCILLATION),
-        (NOISY | {"compressor": {"name": "absolute", "step": 1e-7}}, Cause.STALL),
+        (NOISY | {"compressor": {"name": "absolute", "step": 2e-5, "bits": 16}}, Cause.STALL),
         ({"step_size": 1e-5}, Cause.SLOW),
         (FLAT, Cause.SLOW),
         ({"step_size": 30.0}, Cause.OSCILLATION),

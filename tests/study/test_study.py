@@ -341,7 +341,7 @@ def test_runs_of_an_earlier_version_are_left_out(file: Path, command: Command) -
     table = command("compare", folder, "--latex", "--to", "grad_norm_sq=1e-2").out
     assert table.count("\n5 & 0.46 & ") == 2 and table.count(" & LEAD") == 1 and "rounds=" not in table
     # a heading, and for each of two costs its name and two graphs
-    assert table.count(r" \\") == 7 and table.endswith("\\end{minipage}\n")
+    assert table.partition("bottomrule")[0].count(r" \\") == 7 and table.endswith("\\end{minipage}\n")
 
 
 @pytest.mark.core

@@ -17,7 +17,7 @@ STEP, BATCH, LOCAL_STEPS = "algorithm.step_size", "algorithm.estimator.batch", "
 BASE = {
     "rounds": "auto",
     "target": {"grad_norm_sq": 1e-4},
-    "graph": "ring:4",
+    "graph": {"topology": "ring", "agents": 4},
     "data": {"name": "synthetic", "features": 3, "samples": 16},
     "problem": {"name": "logistic", "l2": 0.3},
     "algorithm": {"name": "lt-admm-cc", "estimator": "saga"},
@@ -74,7 +74,7 @@ def test_stored_runs_keep_their_batches_and_their_sources():
     sources = [{key: origin[0] for key, origin in record["sources"].items()} for record in final + records("s-tune")]
     for one in sources:
         assert {key for key in one if one[key] == "given"} == {"estimator", "estimator.batch"}
-    assert any(one["dual_step"] == "tuned" for one in sources[: len(final)])
+    assert any(one["step_size"] == "tuned" for one in sources)
 
 
 def test_tuning_again_frees_what_the_first_tuning_chose(monkeypatch):
