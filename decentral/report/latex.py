@@ -336,7 +336,10 @@ def _reading_aid(comparison: Comparison, sheet: Sheet) -> list[str]:
         parts.append(f"Bold: {bold}.")
     if any(row.count for row in rows):
         parts.append(f"(k/n): k of n runs {arrived}.")
-    if any(row.median("rounds") is None and not row.refused for row in rows):
+    texts = [text for column in sheet.numbers for text in column.cells]
+    if any(text.startswith(">") for text in texts):
+        parts.append("After >: the cost so far of runs that ended before the target.")
+    if any(text.startswith("–") for text in texts):
         parts.append(f"A dash: {dash}.")
     if any(column.heading == "best" for column in sheet.numbers):
         if rows[0].best_is_largest:

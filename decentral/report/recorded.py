@@ -67,6 +67,8 @@ def _ending(run: Run, to: Mapping[str, float], missed: Sequence[Run]) -> Iterato
         yield Note("", f"{crashed} ({why})", paper_finding=crashed)
         return
     cause = recorded_cause(run)
+    if record.cause in (Cause.OUT_OF_ROUNDS, Cause.ROUND_LIMIT):  # The note on a miss has the rounds.
+        cause = ""
     if record.did_not_learn:
         yield Note("", cause, kind=Kind.DOUBT, paper_finding="did not learn")
         cause = ""
@@ -80,7 +82,7 @@ def _ending(run: Run, to: Mapping[str, float], missed: Sequence[Run]) -> Iterato
         yield Note("", finding, kind=Kind.OUTCOME, for_paper=False)
     elif to and not stays(run, to):
         yield Note("", "reached the target, then left it again", kind=Kind.OUTCOME, for_paper=False)
-    elif cause and record.cause not in (Cause.OUT_OF_ROUNDS, Cause.ROUND_LIMIT):  # These concern another target.
+    elif cause:
         yield Note("", cause, kind=Kind.OUTCOME, for_paper=False)
 
 

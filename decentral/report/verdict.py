@@ -180,9 +180,15 @@ def _fastest(rows: Sequence[Row]) -> list[str]:
     if {key.partition(".")[0] for row in rows for key in row.group.place} != {"graph"}:
         return []
     results = {row.group.located: bounds for row in rows if (bounds := row.bounds("modelled"))}
-    if fastest := standing(results).best:
-        return [f"Fastest of all: {listed(sorted(fastest))}."]
-    return []
+    fastest = standing(results).best
+    labels_by_place: dict[str, list[str]] = {}
+    for row in rows:
+        if row.group.located in fastest:
+            labels_by_place.setdefault(row.group.where, []).append(row.group.label)
+    parts = [f"{listed(sorted(labels))} on {place}" for place, labels in sorted(labels_by_place.items())]
+    if not parts:
+        return []
+    return [f"Fastest of all: {'; '.join(parts)}."]
 
 
 def _other_target_of_tuning(rows: Sequence[Row], to: Mapping[str, float]) -> Mapping[str, float]:

@@ -77,7 +77,8 @@ def test_latex_escapes_headings_and_keeps_comments_on_their_lines(write_run, tmp
             config.write_text(f"{config.read_text()}[data]\nmin_rows = {k}\n")
     comments, _, body = latex_table(of_rows(table(read_runs(tmp_path), TO), TO)).partition("\\noindent")
     assert all(line.startswith("% ") for line in comments.splitlines())
-    assert r"min\_rows &" in body and r"LEAD \textasciicircum{}" in body
+    assert r"min\_rows &" in body and r"NIDS \textasciicircum{}" in body
+    assert r"1 & \textgreater{} 3 & \textgreater{} 3" in body and "the cost so far" in body and "A dash" not in body
 
 
 def test_csv_has_no_formulas_and_keeps_numbers(named) -> None:

@@ -160,7 +160,8 @@ def check_fastest(text, cells):
     said = re.search(r"Fastest of all: (.*?)\.", text)
     named = []
     if said:
-        named = [(graph, method) for method, graph in re.findall(r"([A-C]) on (\w+)", said[1])]
+        for methods, graph in re.findall(r"([^;]+) on (\w+)", said[1]):
+            named += [(graph, method) for method in re.findall(r"[A-C]", methods)]
     winners = sure_winners(cells.set_axis([" ".join(key) for key in cells.index]))
     assert {" ".join(key) for key in named} <= set(winners) and len(named) >= min(len(winners), 3)
 
