@@ -327,7 +327,7 @@ def progress(made: Setup, L: float, looks: int = 4) -> Iterator[tuple[int, float
         mean = total[None, :-1] / agents
         if np.isnan(L):
             first_agent = hood.sum(x[hood.agents == 0].sum(axis=0, dtype=np.float64))
-            value = float(hood.sum(objective(made.problem).evaluate(np.vstack([mean, first_agent]))[0]).max()) / agents
+            value = float(hood.sum(objective(made.problem).loss_sums(np.vstack([mean, first_agent]))).max()) / agents
         else:
             mean_rows = hood.give(np.repeat(mean.astype(hood.dtype), hood.n, axis=0))
             deviations, gradients = x - mean, hood.take(objective(made.oracle.problem).estimate(mean_rows))

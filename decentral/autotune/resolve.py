@@ -15,7 +15,7 @@ from typing import Any
 from decentral import compressors, logs
 from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
-from decentral.algorithms.base import compressor_of, is_auto, open_choices, with_defaults
+from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm_cc import LTADMMCC, unused_keys
 from decentral.algorithms.lt_admm_cc_values import warn_of_plain_update
@@ -25,6 +25,8 @@ from decentral.autotune.plan import STEP, Goal
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
+from decentral.estimators.oracle import Oracle
+from decentral.estimators.svrg import SVRG
 from decentral.experiment import Experiment, auto_rounds
 from decentral.experiment.choice import Choice, Origin, Source
 from decentral.experiment.written import origin_of
@@ -104,6 +106,7 @@ def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, re
     open_keys = [*open_choices(draft.method)]
     stored = kept_parameters(e, draft.method, checkpoint)
     _take_configuration(draft)
+    _settle_snapshots(draft, stored)
     if checkpoint is not None and stored:
         _take_checkpoint(draft, checkpoint, stored, open_keys, restart)
     else:
@@ -114,11 +117,13 @@ def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, re
         else:
             _choose_by_modelled_time(draft, open_keys, only_formulas)
             _apply_formulas(draft)
+            _settle_snapshots(draft, stored)  # The local steps are known now.
             if not only_formulas:
                 _search(draft)
         if restart:
             _restart(draft, restart)
     _drop_unused_keys(draft)
+    _warn_of_snapshots(draft)
     _allow_restart(draft, checkpoint, restart)
 
 
@@ -139,6 +144,50 @@ def _take_configuration(draft: Draft) -> None:
         draft.settle({STEP: 1.0}, Source.DEFAULT, "the local optimizer has its own step size")
 
 
+def _has_auto_snapshots(e: Experiment) -> bool:
+    return isinstance(e.method()[1], SVRG) and e.algorithm["estimator"].get("every") == "auto"
+
+
+def _local_steps(draft: Draft) -> int:
+    """Return the local steps of a round, as far as they are chosen."""
+    return local_steps_of(replace(draft.method, **_scalars(draft.choice.parameters)))
+
+
+def _settle_snapshots(draft: Draft, stored: dict[str, Any]) -> None:
+    """Replace estimator.every = "auto" by one snapshot per pass. A resumed run keeps the value that it began with."""
+    searches = draft.searches
+    e = searches.experiment
+    if not _has_auto_snapshots(e):
+        return
+    old = searches.setup.oracle
+    estimator: Any = old.estimator
+    values = estimator.once_per_pass(draft.facts.samples, _local_steps(draft))
+    if "estimator" in stored:
+        values = {key: stored["estimator"].get(key, value) for key, value in values.items()}
+    oracle = Oracle(old.problem, replace(estimator, **values), old.agents, old.seed)
+    draft.searches = replace(searches, setup=replace(searches.setup, oracle=oracle))
+    draft.choice.parameters["estimator"] = e.algorithm["estimator"] | values
+    for key in values:
+        draft.choice.origins[f"estimator.{key}"] = Origin(Source.FORMULA, "one snapshot per pass")
+
+
+def _warn_of_snapshots(draft: Draft) -> None:
+    """Warn if the default of estimator.every spends most gradients on snapshots, and "auto" would spend fewer."""
+    setup = draft.searches.setup
+    estimator = setup.oracle.estimator
+    if type(estimator) is not SVRG or draft.choice.origins["estimator.every"].source is not Source.DEFAULT:
+        return
+    samples = draft.facts.samples
+    steps = _local_steps(draft)
+    share = estimator.snapshot_cost(samples) / estimator.cost(samples, steps, setup.problem.small_coefficients)
+    rounds = estimator.once_per_pass(samples, steps)["every"]
+    if share > 0.5 and rounds > 1:
+        draft.choice.warnings.append(
+            f"SVRG takes a snapshot in every round, which is {share:.0%} of this run's gradients. "
+            f'algorithm.estimator.every = "auto" takes one per pass, here every {rounds} rounds'
+        )
+
+
 def _take_checkpoint(
     draft: Draft, checkpoint: Checkpoint, stored: dict[str, Any], open_keys: list[str], restart: int
 ) -> None:
@@ -149,7 +198,7 @@ def _take_checkpoint(
         draft.settle_compressor(stored["compressor"], origin)
     else:
         _choose_compressor(draft)
-    if "estimator" in stored:
+    if "estimator" in stored and not _has_auto_snapshots(draft.searches.experiment):
         draft.settle_estimator(stored["estimator"])
         for key in auto_rounds.open_estimator_keys(draft.searches.experiment):
             choice.origins[f"estimator.{key}"] = origin

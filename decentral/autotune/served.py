@@ -144,7 +144,7 @@ class Service:
         if request == Request.GRADIENT:
             g[...] = self.problems[every].estimate(x)
         elif request == Request.LOSS:
-            value[...] = [single.evaluate(x[:1])[0][0] for single in self.singles[every]]
+            value[...] = [single.loss_sums(x[:1])[0] for single in self.singles[every]]
         else:
             if request == Request.INIT:
                 oracle = Oracle(self.problems[every], self.setup.oracle.estimator, self.own, seed)

@@ -42,6 +42,7 @@ from decentral.estimators import Oracle
 from decentral.estimators.sampling import by_smoothness, knows_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.steps import has_kernel
+from decentral.estimators.svrg import rounds_per_pass
 from decentral.experiment import auto_rounds
 from decentral.experiment.choice import Origin, Source
 from decentral.problems.device_samples import needs_whole_batches
@@ -116,11 +117,11 @@ def choose(searches: Searches) -> Workload:
         chosen = _searched_round(searches, "batch" in open_keys)
     if "batch" in open_keys:
         table["batch"] = min(chosen.batch, _largest_batch(searches))
-    rounds_per_pass = max(1, round(searches.facts.samples / (local_steps_of(chosen.method) * chosen.batch)))
+    period = rounds_per_pass(searches.facts.samples, local_steps_of(chosen.method), chosen.batch)
     if "every" in open_keys:
-        table["every"] = rounds_per_pass
+        table["every"] = period
     if "probability" in open_keys:
-        table["probability"] = 1 / rounds_per_pass
+        table["probability"] = 1 / period
     origins = {f"estimator.{key}": Origin(Source.FORMULA) for key in open_keys}
     steps = {}
     if auto_rounds.chooses_local_steps(e):

@@ -16,9 +16,10 @@ from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
 from decentral.problems.device_samples import needs_whole_batches
-from decentral.problems.neural import NeuralProblem, OptimizerRule
+from decentral.problems.neural import NeuralProblem, optimizer_rule_of
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
+from decentral.transport.liveness import local_work
 
 REDUCED = ("saga", "svrg", "l-svrg")
 """Estimators whose memory reduces the variance."""
@@ -94,7 +95,7 @@ class Oracle:
             memory = memory or Memory()
             memory.statistics = self.problem.give(self.statistics.astype(x.dtype))
         if memory is not None and memory.point is not None and isinstance(self.estimator, SVRG):
-            # A method may ask for gradients before its first `begin`, which takes the snapshot again and counts it.
+            # A method may ask for gradients before its first `begin`, which counts this snapshot.
             self.estimator.first_snapshot(self.problem, memory, x, Key(self.seed, Purpose.BATCH, 0, self.agents))
         return memory
 
@@ -111,6 +112,7 @@ class Oracle:
         Raises:
             ConfigError: If `who` leaves out an agent and the run uses a GPU.
         """
+        local_work.begin_round()
         self.who = None if who is None or who.all() else who
         if self.who is not None:
             if self.problem.device is not None:
@@ -184,8 +186,7 @@ def adapt(oracle: Oracle, method: Any) -> None:
         return
     oracle.steps_per_round = getattr(method, "local_steps", 1)
     if isinstance(oracle.problem, NeuralProblem):
-        of_method = getattr(method, "optimizer_rule", OptimizerRule())
-        oracle.problem.optimizer_rule = getattr(oracle.estimator, "optimizer_rule", of_method)
+        oracle.problem.optimizer_rule = optimizer_rule_of(method, oracle.estimator)
 
 
 def _has_parts(oracle: Oracle) -> bool:

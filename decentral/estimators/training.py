@@ -32,7 +32,8 @@ def check_estimator(mode: Mode, estimator: Any) -> None:
     if estimator.name not in ("sgd", "svrg", "l-svrg", "momentum", "adamw"):
         raise ConfigError(
             f'estimator "{estimator.name}" needs a fixed loss for each sample, which {mode.reason} rules out: use "sgd", '
-            '"svrg", "l-svrg", "momentum" or "adamw", e.g. algorithm.estimator = { name = "sgd", batch = 32 }'
+            '"svrg", "l-svrg", "momentum" or "adamw". For variance reduction, '
+            'algorithm.estimator = { name = "svrg", batch = 32, every = "auto" }'
         )
     if mode.norms and np.min(estimator.batch) < 2:
         raise ConfigError(f'estimator.batch = 1, but layer "{mode.norms[0]}" takes batch statistics: give at least 2')
@@ -81,25 +82,34 @@ class Training:
     def mean_gradient(self, x: Agents, key: Key, batch: Batch, samples: Array) -> tuple[Agents, Array]:
         """Average the gradients of minibatches that cover `samples[i]` random samples of agent i, and count the work.
 
-        Each minibatch is distributed like that of a training step, so the result is unbiased. With BatchNorm that
-        needs full minibatches, and the last one is filled with samples of the first.
+        Each minibatch is distributed like that of a training step, and counts by the items that its loss averages over.
         """
+        counts = self.covering(key, batch, samples)
         orders = []
-        own_batches = np.broadcast_to(of_agents(batch, key.ids), self.problem.n)
-        for i, size in enumerate(self.problem.sizes):
-            count = samples[i]
-            if self.mode.norms:
-                count += -count % min(own_batches[i], size)
+        for i, (size, count) in enumerate(zip(self.problem.sizes, counts, strict=True)):
             orders.append(np.resize(shuffled_sample(key, i, size, min(count, size)), count))
-        counts = np.array([len(order) for order in orders])
-        self.problem.read_ahead(_steps(orders, own_batches.tolist(), key))
+        own_batches = np.broadcast_to(of_agents(batch, key.ids), self.problem.n).tolist()
+        self.problem.read_ahead(_steps(orders, own_batches, key))
         mean = np.zeros_like(x)
-        for batches, noise in _steps(orders, own_batches.tolist(), key):
-            weights = np.array([len(one) for one in batches]) / np.maximum(counts, 1)
+        all_items = np.zeros(self.problem.n)
+        for batches, noise in _steps(orders, own_batches, key):
             g = self.problem.train(x, batches, noise, self._copied_statistics())
-            g *= self.problem.give(weights[:, None].astype(x.dtype))
-            mean += g
-        return mean, counts
+            items = self.problem.items_in(batches)
+            all_items += items
+            mean += self._scaled(g, items / np.maximum(counts, 1))
+        all_items[all_items == 0] = 1.0  # The mean is zero there.
+        return self._scaled(mean, counts / all_items), counts
+
+    def covering(self, key: Key, batch: Batch, samples: Array) -> Array:
+        """Return the gradients (n,) that `mean_gradient` evaluates. BatchNorm needs a full last minibatch."""
+        if not self.mode.norms:
+            return samples
+        own_batches = np.minimum(of_agents(batch, key.ids), self.problem.sizes)
+        return samples + -samples % own_batches
+
+    def _scaled(self, rows: Agents, factors: Array) -> Agents:
+        rows *= self.problem.give(factors[:, None].astype(rows.dtype))
+        return rows
 
     def _copied_statistics(self) -> Agents | None:
         return None if self.statistics is None else self.statistics.copy()

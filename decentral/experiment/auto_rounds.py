@@ -52,6 +52,9 @@ def leave_open(filled: dict[str, Any], given: Mapping[str, Any]) -> None:
     if "local_steps" not in given and filled.get("local_steps", 1) != 1:
         del filled["local_steps"]
     estimator = named(given.get("estimator", "full"), "algorithm.estimator")
+    if estimator.get("every") == "auto":  # It is chosen as if it were left out.
+        estimator = {key: value for key, value in estimator.items() if key != "every"}
+        filled["estimator"]["every"] = 1
     for key in ESTIMATOR_KEYS.get(filled["estimator"]["name"], ()):
         if key in estimator:
             filled["estimator"].setdefault(key, estimator[key])

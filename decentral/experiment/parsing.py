@@ -42,7 +42,7 @@ from decentral.first_keys import drop_new_defaults
 from decentral.kernels import devices
 from decentral.networks import task_loading
 from decentral.networks.task import Task
-from decentral.registry import construct
+from decentral.registry import construct, named
 from decentral.storage.records import read_run_record
 
 log = logs.Logger(__name__)
@@ -250,6 +250,8 @@ def parse(
         experiment = _with_defaults(
             Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built)
         )
+    if of_metrics := kind.metric_defaults(experiment.metrics, named(content.get("problem", {}), "problem")):
+        experiment = replace(experiment, problem=experiment.problem | of_metrics)
     if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):
         experiment = replace(experiment, graph=replace(experiment.graph, topology="complete"))
     with logs.listening(logs.to_callback(say)):

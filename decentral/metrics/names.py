@@ -34,6 +34,8 @@ ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap", "distance_sq
 """The metrics that measure the distance from the optimum."""
 VANISHING = (*ERRORS, "consensus")
 """The metrics that an exact method takes to zero."""
+GRADIENTS = ("grad_norm_sq", "grad_norm_sq_worst")
+"""Metrics that need ∇F."""
 GAPS = ("gap", "gap_worst")
 """Metrics that need F*."""
 TEST_GROUPS = ("test", "test_agents", "test_worst")

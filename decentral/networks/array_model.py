@@ -18,6 +18,7 @@ from decentral.networks.losses import cross_entropy, cross_entropy_alone
 from decentral.networks.modules import dry_run, evaluation_mode, takes_integers
 from decentral.networks.tensors import weights_first
 from decentral.networks.training_mode import TrainingMode
+from decentral.transport.liveness import local_work
 
 CONVOLVED = 500_000
 """Above this many bytes of activations per agent, a CPU computes convolutions faster in a loop than with vmap."""
@@ -131,6 +132,7 @@ class ArrayModel:
             yield
 
     def outputs(self, weights: Weights, X: Tensor) -> Tensor:
+        local_work.advance()
         if mode := self.training_mode:
             if weights.statistics is None and mode.norms and len(X) == 1:  # BatchNorm refuses a single sample.
                 return self.outputs(weights, X[[0, 0]])[:1]

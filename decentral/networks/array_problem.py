@@ -397,7 +397,8 @@ class TorchModule(NeuralProblem):
         if held > TABLE:
             raise ProblemError(
                 f"the estimator would store {len(self.X):,} gradients of {self.d:,} entries on this rank ({held / 2**30:,.1f} GiB): "
-                'use estimator "svrg", "l-svrg" or "sgd", which store no per-sample gradients'
+                'use estimator "svrg", "l-svrg" or "sgd", which store no per-sample gradients, '
+                'e.g. algorithm.estimator = { name = "svrg", batch = 32, every = "auto" }'
             )
 
     def combine(self, coefficients: Array, index: Array | None = None) -> Agents:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -12,7 +12,7 @@ from decentral import kernels, logs
 from decentral.data import Dataset, duplicates
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.estimators.site_batches import with_largest_batch
-from decentral.metrics.names import TEST_GROUPS
+from decentral.metrics.names import GRADIENTS, TEST_GROUPS
 from decentral.networks import task_agreement, task_digest, task_scores, task_trial
 from decentral.networks.array_kind import ModuleKind
 from decentral.networks.task import Task
@@ -22,7 +22,7 @@ from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
 from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_device
 from decentral.problems.kind import SITE, Configuration, Evaluator
-from decentral.problems.neural import sparse_interval
+from decentral.problems.neural import optimizer_rule_of, sparse_interval
 from decentral.registry import named
 from decentral.storage.run_record import DataFacts, Holding
 
@@ -62,6 +62,12 @@ class TaskKind(ModuleKind):
                     f"data.{key} is given, but a task brings its own data: [data] takes only the keys split and weighting"
                 )
 
+    def metric_defaults(self, metrics: Collection[str], given: Mapping[str, Any]) -> dict[str, Any]:
+        """The gradient of a subsample is not zero at the optimum, so a gradient metric takes all samples."""
+        if _has_gradient_metric(metrics) and not given.keys() & {"loss_samples", "gradient_samples"}:
+            return {"gradient_samples": 0}
+        return {}
+
     def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
         return {"metrics": ["test", "consensus"], "every": max(sparse_interval(top.most_rounds), LEAST_INTERVAL)}
 
@@ -88,6 +94,7 @@ class TaskKind(ModuleKind):
     def prepare(self, problem: TaskProblem, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         """Evaluate one batch on the run's device, and collect the sizes of all agents' shares. COLLECTIVE."""
         import_torch().set_num_threads(_threads(e))
+        problem.optimizer_rule = optimizer_rule_of(*e.method())
         common_data = task_agreement.check(problem, ranks)
         problem.digests = dict([common_data.described("the data")]) | problem.digests
         if e.device == "cpu" and is_on_gpu(problem.module):
@@ -116,6 +123,8 @@ class TaskKind(ModuleKind):
             task_trial.check_names(problem)
         problem.data_facts = _data_facts(e, problem.task, [agent["holding"] for agent in agents])
         _warn_of_recipe(problem, e, ranks)
+        if _has_gradient_metric(e.metrics):
+            _warn_of_gradient_floor(problem, e, ranks)
         problem.digests.update(agent["digest"] for agent in agents if "digest" in agent)
         sites = [duplicates.Site(*agent["site"]) for agent in agents if "site" in agent]
         for warning in duplicates.warnings(sites, "the length and some samples of what `train` returns"):
@@ -203,6 +212,25 @@ def _warn_of_recipe(problem: TaskProblem, e: Configuration, ranks: Ranks) -> Non
             log.warning(found[0])
     if problem.keys.clip_norm and method.name == "all-reduce" and len(problem.data_facts.agents) > 1:
         log.warning("problem.clip_norm clips each agent's gradient, whereas DistributedDataParallel clips their mean")
+
+
+def _has_gradient_metric(names: Collection[str]) -> bool:
+    return any(name in names for name in GRADIENTS)
+
+
+def _warn_of_gradient_floor(problem: TaskProblem, e: Configuration, ranks: Ranks) -> None:
+    """Say once what keeps a gradient metric from zero at the model that the steps converge to. COLLECTIVE."""
+    own = ranks.together(lambda: task_trial.noise_in_training(problem))
+    causes = [cause for cause in ranks.all_gather(own) if cause][:1]
+    most = problem.keys.samples_of_gradient
+    largest = max(agent.samples for agent in problem.data_facts.agents)
+    if 0 < most < largest and _has_gradient_metric(e.target):
+        causes.append(f"it uses {most} samples of each agent (problem.gradient_samples = 0 uses all)")
+    rule = problem.optimizer_rule
+    if rule.is_adamw and rule.weight_decay:
+        causes.append("it leaves out the decoupled weight decay of AdamW")
+    if causes:
+        log.warning(f"the gradient norm will not reach zero: {'; '.join(causes)}")
 
 
 def _threads(e: Configuration) -> int:

@@ -27,11 +27,12 @@ IGNORE_INDEX = -100
 
 
 class Term(NamedTuple):
-    """A batch whose loss counts with a factor, and the seed of the random layers."""
+    """A batch whose loss counts with a factor, the seed of the random layers, and the batch's `TaskModel.weight`."""
 
     batch: Any
     seed: int
     factor: float
+    items: float = 0.0
 
 
 class TaskModel:

@@ -50,6 +50,7 @@ class TaskKeys:
         eval_batch: The batch size for metrics.
         loss_samples: Metrics of the training loss use this many fixed samples of each agent, or all if it is 0.
         micro_batch: The most samples in one forward pass, or 0 for a whole batch.
+        gradient_samples: The same as `loss_samples` for gradient metrics. None stands for `loss_samples`.
     """
 
     task: Annotated[str, Role.FROM_THE_START]
@@ -59,11 +60,21 @@ class TaskKeys:
     eval_batch: Annotated[int, Role.EXECUTION, Hashed.IN_ORIGIN] = 32
     loss_samples: Annotated[int, Role.FROM_THE_START] = 256
     micro_batch: Annotated[int, Role.FROM_NOW_ON] = 0
+    gradient_samples: Annotated[int | None, Role.OUTPUT, Hashed.IN_DIGEST] = None
 
     def __post_init__(self) -> None:
+        if self.gradient_samples is not None and self.gradient_samples < 0:
+            raise ConfigError(f"problem.gradient_samples = {self.gradient_samples}: give a finite number, at least 0")
         for key, least in {"workers": 0, "clip_norm": 0, "eval_batch": 1, "loss_samples": 0, "micro_batch": 0}.items():
             if not least <= getattr(self, key) < math.inf:
                 raise ConfigError(f"problem.{key} = {getattr(self, key)}: give a finite number, at least {least}")
+
+    @property
+    def samples_of_gradient(self) -> int:
+        """The samples of each agent that a gradient metric uses, or 0 for all."""
+        if self.gradient_samples is None:
+            return self.loss_samples
+        return self.gradient_samples
 
 
 @dataclass(eq=False)
@@ -116,6 +127,7 @@ class TaskProblem(NeuralProblem):
         self._measured: dict[int, Steps] = {}  # by agent. Copies of the problem share it.
         self._lengths = [parameter.numel() for parameter in self.model.parameters.values()]
         self._last_losses: dict[int, list[Any]] = {}  # the weighted losses of the last `train`, by row
+        self._last_items = np.zeros(self.n)  # the total weight of each minibatch of the last `train`
         self._steps_per_round = 1
         self._usage = Usage(list(self.model.parameters))
         self._has_gradient = np.ones((self.n, len(self.model.parameters)), bool)
@@ -190,13 +202,18 @@ class TaskProblem(NeuralProblem):
         gradients = kernels.namespace(x).zeros(x.shape, x.dtype)
         self._has_gradient = np.zeros((self.n, len(self.model.parameters)), bool)
         self._last_losses = {}
+        self._last_items = np.zeros(self.n)
         for i in self._fetch_step(batches, key):
             with self._training(i, x, statistics) as terms:
+                self._last_items[i] = sum(term.items for term in terms)
                 self._last_losses[i] = _weighted(terms, self.model.add_gradient(terms, tensor_of(gradients)[i]))
             self._has_gradient[i] = self.model.has_gradient
             if terms and self.optimizer_rule.has_momentum:
                 self._usage.note(self.shares[i].agent, self.model.has_gradient)
         return gradients
+
+    def items_in(self, batches: list[Array]) -> Array:
+        return self._last_items
 
     def trains_in_parts(self, batch: int) -> bool:
         """Clipping and parameter groups need a whole row, and on a GPU each part would be a launch."""
@@ -259,7 +276,7 @@ class TaskProblem(NeuralProblem):
         terms = []
         for number, (batch, weight) in enumerate(zip(batches, weights, strict=True)):
             if weight:
-                terms.append(Term(batch, request.seed + 1 + number, weight / sum(weights)))
+                terms.append(Term(batch, request.seed + 1 + number, weight / sum(weights), weight))
         return terms
 
     def test_requests(self, part: slice = slice(None)) -> Iterator[Request]:
@@ -329,26 +346,30 @@ class TaskProblem(NeuralProblem):
 
     # --- the training loss, for metrics ---
 
-    def loss_requests(self, i: int) -> list[Request]:
-        """Return the batches of the `loss_samples` of local agent i."""
+    def loss_requests(self, i: int, most: int, batch: int) -> list[Request]:
+        """Return the batches of at most `most` fixed samples of local agent i, or of all if it is 0."""
         share = self.shares[i]
-        samples = min(self.keys.loss_samples or share.size, share.size)
+        samples = min(most or share.size, share.size)
         positions = np.random.default_rng([self.seed, share.agent]).choice(share.size, samples, replace=False)
         indices = share.indices(positions).tolist()
-        batch = self.eval_batch
         return [Request(share.agent, indices[at : at + batch], 2 * at) for at in range(0, samples, batch)]
 
-    def _loss(self, i: int, point: Array, gradient: Array | None = None) -> tuple[float, float]:
-        """Return the loss of a model on the `loss_samples` of local agent i, and their total weight.
+    def _loss(self, i: int, point: Array, gradient: Array | None = None) -> float:
+        """Return the loss of a model on the samples that metrics use of local agent i.
 
-        The weighted sum of the batches' gradients is added to `gradient`. A batch whose loss is 0/0 is left out.
+        If `gradient` is given, as a row of zeros, it receives the gradient of this loss and of the weight decay.
+        A batch whose loss is 0/0 is left out.
         """
         from decentral.networks.task_model import Term
 
+        most = self.keys.loss_samples
+        if gradient is not None:
+            most = self.keys.samples_of_gradient
         total = 0.0
         total_weight = 0.0
+        has_gradient = np.zeros(len(self.model.parameters), bool)
         with self.holding(point):
-            for request, batch in self.reader.read(self.loss_requests(i)):
+            for request, batch in self.reader.read(self.loss_requests(i, most, self.eval_batch)):
                 weight = self.model.weight(batch, len(request.indices))
                 if not weight:
                     continue
@@ -357,15 +378,31 @@ class TaskProblem(NeuralProblem):
                 else:
                     [own] = self.model.add_gradient([Term(batch, request.seed + 1, weight)], tensor_of(gradient))
                     loss = weight * float(own)
+                    has_gradient |= self.model.has_gradient
                 if not math.isnan(loss):
                     total += loss
                     total_weight += weight
-        if not total_weight:
-            return math.nan, math.nan
-        return total / total_weight, total_weight
+        total_weight = total_weight or math.nan
+        if gradient is not None:
+            gradient /= total_weight
+            self._add_decay(gradient, point, has_gradient)
+        return total / total_weight
+
+    def _add_decay(self, gradient: Array, point: Array, has_gradient: Array) -> None:
+        """Add the weight decay of the steps to a gradient. AdamW's is left out, because it belongs to no function."""
+        rule = self.optimizer_rule
+        if rule.is_adamw:
+            return
+        [segment] = self.groups.segments(rule.weight_decay, has_gradient[None])
+        first = 0
+        for end, _, decay in segment.runs.tolist():
+            run = slice(first, int(end))
+            if decay:
+                gradient[run] += decay * point[run]
+            first = run.stop
 
     def loss_sums(self, points: Array) -> Array:
-        return np.array([sum(self._loss(i, point)[0] for i in range(self.n)) for point in points])
+        return np.array([sum(self._loss(i, point) for i in range(self.n)) for point in points])
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         losses = np.zeros(len(points))
@@ -374,9 +411,7 @@ class TaskProblem(NeuralProblem):
             own = gradients[k]
             if i > 0:
                 own = np.zeros_like(own)
-            loss, weight = self._loss(i, points[k], own)
-            losses[k] += loss
-            own /= weight
+            losses[k] += self._loss(i, points[k], own)
             if i > 0:
                 gradients[k] += own
         return losses, gradients

@@ -26,6 +26,7 @@ from decentral.networks.task import Task, users_code
 from decentral.networks.task_shares import Request
 from decentral.networks.tensors import is_on_gpu, warn_of_missing_device
 from decentral.registry.seeding import seeded
+from decentral.transport.liveness import local_work
 
 T = TypeVar("T")
 
@@ -118,6 +119,7 @@ class Reader:
         self.expected = next(self._requests, None)
         with users_code("a worker of the DataLoader"):
             batch = next(self._batches)
+        local_work.advance()
         if isinstance(batch, DecentralError):
             raise batch
         if self.warns_of_gpu and is_on_gpu(batch):

@@ -22,6 +22,10 @@ MICRO_BATCHES = 4
 """The number of micro-batches that are compared with their halves."""
 TOLERANCE = 0.02
 """The relative difference up to which two ways to compute a mean agree, also in bfloat16."""
+NOISE_BATCHES = 4
+"""The number of batches whose gradients are compared between training and evaluation."""
+NOISE_TOLERANCE = 1e-4
+"""The relative difference up to which these gradients agree."""
 
 
 def try_task(problem: TaskProblem) -> None:
@@ -56,7 +60,7 @@ def _first_request(problem: TaskProblem) -> Request:
     for source, dataset in problem.test_sets.items():
         if count := min(SAMPLES, problem.eval_batch, len(dataset)):
             return Request(source, [len(dataset) * i // count for i in range(count)], 0)
-    return problem.loss_requests(0)[0]
+    return problem.loss_requests(0, problem.keys.loss_samples, problem.eval_batch)[0]
 
 
 def _check_means(problem: TaskProblem, whole: Request, values: dict[str, float], weight: float) -> None:
@@ -89,6 +93,26 @@ def _check_means(problem: TaskProblem, whole: Request, values: dict[str, float],
                 f"{mean:.4g} on average over two parts of them. If it is a mean over tokens or other items, count them "
                 "in Task(weight=...). If it is no mean, such as F1, use Task(scores=...)"
             )
+
+
+def noise_in_training(problem: TaskProblem) -> str:
+    """Return why the steps train another function than the one that a gradient metric evaluates, or ""."""
+    if norms := problem.training_mode.norms:
+        return f'layer "{norms[0]}" uses batch statistics in training, and running statistics in the metric'
+    model = problem.model
+    for request in problem.loss_requests(0, NOISE_BATCHES * SAMPLES, min(SAMPLES, problem.eval_batch)):
+        other = replace(request, seed=request.seed + 1)
+        batch, again = (batch for _, batch in problem.reader.read([request, other]))
+        with problem.holding(problem.start):
+            evaluated = model.gradients(problem.terms([batch], replace(request, micro_batches=(SAMPLES,))))
+        in_training = model.holding(model.start, model.buffers.start_row, training=True)
+        with model.modes.switched(training=True), in_training:
+            trained = model.gradients(problem.terms([again], replace(other, micro_batches=(SAMPLES,))))
+        if _relative_error(evaluated, trained) > NOISE_TOLERANCE:
+            return (
+                "the loss is random in training, as with dropout or augmentation, and the metric has no mean over that"
+            )
+    return ""
 
 
 def micro_batch_warning(problem: TaskProblem, batch: int) -> str:

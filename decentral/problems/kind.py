@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -102,6 +102,10 @@ class ProblemKind:
             data.setdefault("name", "file")
         else:
             data.setdefault("name", "synthetic")
+
+    def metric_defaults(self, metrics: Collection[str], given: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the defaults of [problem] that depend on the run's metrics. `given` is the table as the user wrote it."""
+        return {}
 
     def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
         """Return the defaults of [record] that differ from the general ones, whose metrics are given."""

@@ -62,6 +62,12 @@ class OptimizerRule(NamedTuple):
     steps_with_mean: bool = False
 
 
+def optimizer_rule_of(method: Any, estimator: Any) -> OptimizerRule:
+    """Return the rule of the local optimizer if there is one, and otherwise that of the method."""
+    of_method: OptimizerRule = getattr(method, "optimizer_rule", OptimizerRule())
+    return getattr(estimator, "optimizer_rule", of_method)
+
+
 class Mode(Protocol):
     """What a network does only in training.
 
@@ -113,6 +119,10 @@ class NeuralProblem(Problem):
 
     def read_ahead(self, steps: Iterable[Step]) -> None:
         """Announce the arguments of the next calls of `train`."""
+
+    def items_in(self, batches: list[Array]) -> Array:
+        """Return the number (n,) of items over which each agent's loss was a mean in the last `train`, on `batches`."""
+        return np.array([len(batch) for batch in batches])
 
     def note_step(self, gradients: Agents) -> None:
         """Note that the last `train` was a step, whose gradient estimates are not clipped yet."""

@@ -22,9 +22,28 @@ def silence_of_outage(seconds: float) -> float:
 
 
 class LocalWork:
-    """Marks a block that is certain to end, such as compiled local steps. No rank takes its duration for a hang."""
+    """Shows the watchdog that this rank computes, so that no other rank takes a long computation for a hang.
+
+    As a context manager it marks a block that is certain to end, such as compiled local steps. Work that calls the
+    user's code can hang, so it reports each batch with `advance` instead.
+
+    Attributes:
+        since: When the marked block began, or None outside one.
+        batches: The number of calls of `advance`.
+        batches_since: When the first batch of this round was reported, or None.
+    """
 
     since: float | None = None
+    batches = 0
+    batches_since: float | None = None
+
+    def begin_round(self) -> None:
+        self.batches_since = None
+
+    def advance(self) -> None:
+        self.batches += 1
+        if self.batches_since is None:
+            self.batches_since = time.monotonic()
 
     def __enter__(self) -> None:
         self.since = time.monotonic()

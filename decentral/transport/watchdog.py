@@ -83,6 +83,8 @@ class Watchdog(threading.Thread):
         self._last_steps = 0.0  # when another rank was last heard to be in its local steps
         self._has_warned = False
         self._sent: list[Any] = []  # Buffers are kept until sent, and a stopped rank never receives them.
+        self._sending = threading.Lock()
+        self._seen_batches = local_work.batches
         self._over = threading.Event()
 
     @contextmanager
@@ -311,17 +313,26 @@ class Watchdog(threading.Thread):
             self.answers[self.names[int(box[0])]] += 1
 
     def _announce_steps(self) -> None:
-        """Tell all ranks of long local steps, because the neighbors' neighbors wait for them too."""
-        since = local_work.since
-        if self.limit and since is not None and time.monotonic() - since > self.limit / 2:
+        """Tell all ranks of long local work, because the neighbors' neighbors wait for it too."""
+        if self.limit and self._has_long_work():
             for rank in range(self.comm.size):
                 if rank != self.comm.rank:
                     self._send(rank, Tag.WATCHDOG_ANSWER, STEPS)
 
+    def _has_long_work(self) -> bool:
+        """Return whether this rank has been computing for long, and has made progress since the last call."""
+        now = time.monotonic()
+        block_since, batches_since = local_work.since, local_work.batches_since
+        if block_since is not None and now - block_since > self.limit / 2:
+            return True
+        seen, self._seen_batches = self._seen_batches, local_work.batches
+        return seen != self._seen_batches and batches_since is not None and now - batches_since > self.limit / 4
+
     def _send(self, rank: int, tag: int, state: int) -> None:
         box = np.array([self.comm.rank, state], np.int32)
-        self._sent = [(request, kept) for request, kept in self._sent if not request.Test()]
-        self._sent.append((self.comm.Isend(box, rank, tag), box))
+        with self._sending:  # `ask_for_heartbeat` runs in another thread, and two threads must not test one request.
+            self._sent = [(request, kept) for request, kept in self._sent if not request.Test()]
+            self._sent.append((self.comm.Isend(box, rank, tag), box))
 
     # --- shutting down ---
 
