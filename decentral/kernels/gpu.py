@@ -20,6 +20,7 @@ import os
 import shutil
 import sys
 import tempfile
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -58,6 +59,13 @@ def cupy() -> Any:
     if "cupy" in sys.modules or find_spec("cupy"):
         _provide_cache()
     return import_module("cupy")
+
+
+def external_stream(pointer: int, device: int) -> Any:
+    """Return CuPy's view of another library's CUDA stream."""
+    with warnings.catch_warnings():  # CuPy 14 prefers `Stream.from_external`, which 13.6 lacks
+        warnings.simplefilter("ignore", DeprecationWarning)
+        return cupy().cuda.ExternalStream(pointer, device)
 
 
 def _provide_cache() -> None:

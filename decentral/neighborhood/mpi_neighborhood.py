@@ -287,8 +287,7 @@ class MPINeighborhood(Neighborhood):
         if finalization.is_finalized():
             return
         self.settle()
-        if any(transfer.under_way for transfer in in_flight if transfer.endpoint is self.endpoint):
-            return  # Some MPI libraries would deliver messages in flight to the next communicator.
-        self.forget()
-        if not SURVIVES:
+        if not any(transfer.under_way for transfer in in_flight if transfer.endpoint is self.endpoint):
+            self.forget()
+        if not SURVIVES:  # The call is collective. Pending requests keep the communicator until they are complete.
             self.comm.Free()

@@ -153,9 +153,14 @@ class Ranks:
     def meet(self) -> None:
         """Wait without a time limit until all ranks have come from the user's own code. This call is COLLECTIVE.
 
-        Compiled code that keeps the GIL answers no heartbeat, so the watchdog must not know of this wait.
+        Compiled code that keeps the GIL answers no heartbeat, so the watchdog must not know of this wait. The job ends
+        if a rank has left the script.
         """
         if self.comm is None or watch.barrier_at_exit:
+            return
+        own_watch = self.comm.watch
+        if own_watch.farewell is not None and own_watch.comm == self.comm.comm:
+            own_watch.farewell.meet()
             return
         try:
             self.comm.comm.Barrier()

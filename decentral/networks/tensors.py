@@ -114,12 +114,15 @@ def _cudnn_has_default() -> bool:
 
 
 def share_with_torch(device: Device) -> None:
-    """Make a run's GPU the current device of PyTorch, and let CuPy allocate from PyTorch's pool.
+    """Make a run's GPU the current device of PyTorch, and let CuPy use PyTorch's pool and current stream.
 
     With two pools, the temporaries of a round and the activations of a step could not reuse each other's memory.
+    With two streams, CuPy could read a gradient before PyTorch has written it: DLPack orders only the hand-over.
     """
     cuda = import_torch().cuda
-    cuda.set_device(device_in_torch(device))
+    own = device_in_torch(device)
+    cuda.set_device(own)
+    gpu.external_stream(cuda.current_stream(own.index).cuda_stream, own.index).use()
     if import_torch().__version__ < TELLS_DEFAULT:
         _limit_tf32()  # The user's function then makes a visible change if it turns TF32 on.
 

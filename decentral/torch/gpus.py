@@ -5,7 +5,6 @@ These settings hold only while decentral computes, so the script's current devic
 
 from __future__ import annotations
 
-import warnings
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -71,7 +70,7 @@ def _current_stream(number: int) -> Iterator[None]:
     stream, known = cuda.current_stream(number), _streams[number]
     others = [other for other in known if other != stream]
     if stream not in known:
-        known[stream] = _for_cupy(stream, number)
+        known[stream] = gpu.external_stream(stream.cuda_stream, number)
         for other in others:
             stream.wait_stream(other)
     try:
@@ -80,9 +79,3 @@ def _current_stream(number: int) -> Iterator[None]:
     finally:
         for other in others:
             other.wait_stream(stream)
-
-
-def _for_cupy(stream: cuda.Stream, number: int) -> Any:
-    with warnings.catch_warnings():  # CuPy 14 prefers `Stream.from_external`, which 13.6 lacks
-        warnings.simplefilter("ignore", DeprecationWarning)
-        return gpu.cupy().cuda.ExternalStream(stream.cuda_stream, number)

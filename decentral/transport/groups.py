@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from decentral.transport.farewell import Farewell, lasting_buffer
 from decentral.transport.finalization import Cleanup
 from decentral.transport.host_names import HostNames
 from decentral.transport.mpi import MPI, THREADS, Watched, check_thread
 from decentral.transport.roll_call import participants
+from decentral.transport.tags import Tag
 from decentral.transport.watchdog import Watchdog, watch
 
 
@@ -22,13 +24,15 @@ class Group:
         self.watch.hosts = _hosts(members)
         self.watch.heartbeats = THREADS
         self.watch.use(self.duplicate)
+        self.watch.farewell = Farewell(self.watch)
         self.watch.start()
         self.cleanup = Cleanup(self._close)
 
     def _close(self) -> None:
         self.watch.stop()
-        if self.watch.collect_answers():  # A late message could reach the next communicator.
-            self.duplicate.Free()
+        for rank in self.watch.unanswered():  # Without a receive, a late answer could reach the next communicator.
+            self.duplicate.Irecv(lasting_buffer(2), rank, Tag.WATCHDOG_ANSWER).Free()
+        self.duplicate.Free()  # It is collective, so no rank may leave it out.
 
 
 def _hosts(members: list[tuple[int, str]]) -> HostNames:

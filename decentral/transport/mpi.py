@@ -9,7 +9,7 @@ import signal
 import time
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import cache
 from typing import Any
 
@@ -30,6 +30,7 @@ from decentral.errors import TransportError, rebuild_mpi4py
 from decentral.kernels.cuda_aware import supports_cuda
 from decentral.state import Array
 from decentral.transport import collectives, finalization, fragments, overhead
+from decentral.transport.farewell import Farewell
 from decentral.transport.host_names import HostNames
 from decentral.transport.progress import progress
 from decentral.transport.roll_call import call_roll
@@ -64,11 +65,44 @@ def may_use_tcp() -> bool:
     return has_parameter("pml_ob1_priority") and has_parameter("btl_tcp_eager_limit")
 
 
-@cache
-def watch_world() -> None:
-    """Let the watchdog use MPI_COMM_WORLD, once all ranks are known to take part. The first call is COLLECTIVE."""
+_private_world: list[MPI.Comm] = []
+"""The communicator of all ranks that decentral uses, once `watch_world` has made it."""
+
+
+def watch_world(has_just_started: bool = False) -> None:
+    """Give the watchdog a private communicator of all ranks, once all are known to take part.
+
+    The first call is COLLECTIVE. With fault tolerance the communicator is MPI_COMM_WORLD itself, because a rank that
+    dies during MPI_Comm_dup would leave the others without a common one.
+
+    Args:
+        has_just_started: Whether decentral has just started MPI. The script then has no receive pending, and the roll
+            call can come first, which names the hosts that would block MPI_Comm_dup.
+    """
+    if _private_world:
+        return
+    comm = MPI.COMM_WORLD
+    if has_just_started or SURVIVES:
+        call_roll(comm)
+    if not SURVIVES:
+        comm = _duplicate_world(has_just_started)
+    _private_world.append(comm)
     watch.heartbeats = MPI.Query_thread() == MPI.THREAD_MULTIPLE
-    call_roll(MPI.COMM_WORLD)
+
+
+def _duplicate_world(has_just_started: bool) -> MPI.Comm:
+    """Duplicate MPI_COMM_WORLD for the watchdog. Ranks that come from the script's own code may be late."""
+    waiting: AbstractContextManager[None] = nullcontext()
+    if has_just_started:
+        waiting = watch("for MPI to start")
+    with waiting:
+        duplicate = MPI.COMM_WORLD.Dup()
+        duplicate.Set_errhandler(MPI.ERRORS_RETURN)
+        watch.use(duplicate)
+        if not has_just_started:
+            call_roll(duplicate)
+        watch.farewell = Farewell(watch)
+    return duplicate
 
 
 def _leave() -> None:
@@ -110,7 +144,7 @@ def _begin() -> str:
     watch.hosts = HostNames(MPI.COMM_WORLD.size, ctypes.CDLL(MPI.__file__))
     watch.use(MPI.COMM_WORLD)
     if starts_mpi:
-        watch_world()
+        watch_world(has_just_started=True)
     # MPI_Finalize first deletes the attributes of MPI_COMM_SELF, while all of MPI still works.
     MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=finalization.on_finalize), True)
     finalization.Cleanup(_leave)
@@ -212,7 +246,7 @@ def check_thread() -> None:
 
 
 def world() -> Watched:
-    """Return MPI_COMM_WORLD, after checking that it contains the processes that the launcher started.
+    """Return the private communicator of all ranks, after checking that it has those that the launcher started.
 
     Raises:
         LaunchError: If several processes were started but MPI sees only one. This happens with the `mpirun` of another
@@ -221,7 +255,7 @@ def world() -> Watched:
     """
     check_thread()
     watch_world()
-    comm, started, by = MPI.COMM_WORLD, launcher.launched_at_least(), launcher.find()
+    comm, started, by = _private_world[0], launcher.launched_at_least(), launcher.find()
     if comm.size == 1 and started > 1 and by is not None:
         says_size = by.size in os.environ
         if by in (launcher.SRUN, launcher.PMI) and "SLURM_STEP_NUM_TASKS" in os.environ:

@@ -18,5 +18,6 @@ class Tag(IntEnum):
     MEAN_ROWS = 31009
     MEAN_SUMS = 31010
     ROLL_CALL = 31011
+    FAREWELL = 31012
     FIRST_OF_RANGES = 31100
     """Each neighborhood has two of the next 1,000 tags, because several may share a communicator."""

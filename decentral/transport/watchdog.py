@@ -60,6 +60,7 @@ class Watchdog(threading.Thread):
         setting: The name of the option that sets `limit`, for error messages.
         start_factor: MPI may take this many times `limit` to start.
         hosts: The hosts of the ranks.
+        farewell: The `Farewell` of `comm`. There is none with fault tolerance.
     """
 
     hint_if_busy = ""
@@ -77,6 +78,7 @@ class Watchdog(threading.Thread):
         self.names: Sequence[int] = range(1 << 31)
         self.start_factor = GRACE_FACTOR
         self.hosts = HostNames()
+        self.farewell: Any = None
         self._liveness = Liveness()
         self._long_wait: Any = None  # This is the latest wait in which heartbeats were requested.
         self._first_asked = 0.0
@@ -343,12 +345,14 @@ class Watchdog(threading.Thread):
                 self.comm.Barrier()
         self._over.set()
         self.join()
+        if self.farewell is not None:
+            self.farewell.leave()
 
-    def collect_answers(self) -> bool:
-        """Receive what has arrived since `stop`, and return whether all requests for a heartbeat are answered."""
+    def unanswered(self) -> list[int]:
+        """Receive what has arrived since `stop`, and return the ranks that still owe a heartbeat."""
         if self.heartbeats:
             self._listen()
-        return not self._liveness.asked
+        return list(self._liveness.asked)
 
     def end(self, message: str, status: int = 1) -> None:
         """Print an error message and abort all ranks with this exit status."""

@@ -61,12 +61,55 @@ for _ in range(4):
             handles.append(free_handle())
 assert len(set(handles[1:])) == 1, handles
 """
+LEAVES = """
+ranks = world if sys.argv[1] == "group" else None
+fit(ranks, timeout=60)
+if world.rank == 0:
+    sys.exit()
+fit(ranks, timeout=60, seed=1)
+"""
+SLOW_TASK = """
+import time, torch
+
+class Files(torch.utils.data.Dataset):
+    reads = 0
+
+    def __len__(self):
+        return [8, 300][world.rank]
+
+    def __getitem__(self, index):
+        Files.reads += 1
+        time.sleep(0.012)
+        if world.rank == 1 and Files.reads == int(sys.argv[1]):
+            print("hangs", flush=True)
+            time.sleep(1000)
+        return torch.ones(2) * index / 300
+
+torch.manual_seed(0)
+task = decentral.torch.Task(torch.nn.Linear(2, 1), lambda agent: Files(), loss=lambda model, x: model(x).square().mean())
+algorithm = dict(name="lead", step_size=0.1, estimator=dict(name="svrg", batch=4, every=2))
+outcome = decentral.run(dict(task=task, graph="path:2", rounds=3, timeout=2, algorithm=algorithm, problem=dict(loss_samples=4)))
+print(outcome.status)
+"""
+RECEIVES_ANYTHING = """
+import time
+from decentral.neighborhood.ranks import Ranks
+
+box, status = np.zeros(2, np.int32), MPI.Status()
+request = world.Irecv(box, MPI.ANY_SOURCE, MPI.ANY_TAG)
+fit(None, timeout=4)
+time.sleep(2.5 * world.rank)  # Rank 0 asks for a heartbeat after a quarter of the timeout.
+Ranks.start().all_gather(0)
+world.Send(np.array([7, 8], np.int32), 1 - world.rank, tag=5)
+request.Wait(status)
+print(f"tag {status.tag}.")
+"""
 every_mpi = pytest.mark.parametrize("mpi", ["own", "mpich"])
 
 
-def python(shell, code, *command):
+def python(shell, code, *command, arguments=()):
     (shell.folder / "fit.py").write_text(FIT + code)
-    return shell.run("decentral", "launch", "-n", "2", *command, "fit.py")
+    return shell.run("decentral", "launch", "-n", "2", *command, "fit.py", *arguments)
 
 
 @every_mpi
@@ -80,6 +123,29 @@ def test_a_rank_that_exits_with_an_error_ends_the_job(mpi, command, tmp_path):
 def test_compiled_code_may_keep_the_gil_between_and_after_runs(mpi, tmp_path):
     done = python(Shell(mpi, tmp_path), KEEPS_THE_GIL)
     assert done.returncode == 0 and done.stdout.count("solved") == 2, done.stderr
+
+
+@every_mpi
+@pytest.mark.parametrize("ranks", ["group", "all"])
+def test_a_rank_that_has_left_ends_the_wait_for_the_next_run(mpi, ranks, tmp_path):
+    done = python(Shell(mpi, tmp_path), LEAVES, arguments=[ranks])
+    assert done.returncode != 0 and "rank 0 has left the script, but rank 1 waits" in done.stderr, done.stderr
+
+
+@every_mpi
+def test_heartbeats_do_not_reach_the_script(mpi, tmp_path):
+    done = python(Shell(mpi, tmp_path), RECEIVES_ANYTHING)
+    assert done.returncode == 0 and done.stdout.count("tag 5.") == 2, done.stdout + done.stderr
+
+
+def test_a_long_snapshot_is_no_hang(tmp_path):
+    done = python(Shell("own", tmp_path), SLOW_TASK, arguments=["0"])
+    assert done.returncode == 0 and done.stdout.count("finished") == 2, done.stdout + done.stderr
+
+
+def test_a_hang_in_a_snapshot_is_found(tmp_path):
+    done = python(Shell("own", tmp_path), SLOW_TASK, arguments=["500"])
+    assert "hangs" in done.stdout and "s in round 2 for rank 1" in done.stderr, done.stdout + done.stderr
 
 
 def test_a_caught_error_leaves_no_communicator(tmp_path):

@@ -105,6 +105,7 @@ EDITS = {
     **each("problem.workers", 1, None),
     **each("problem.clip_norm", 0.5, None),
     **each("problem.loss_samples", 4, None),
+    **each("problem.gradient_samples", 4, None),
     **each("transport.placement", "cyclic"),
     **each("transport.timeout", 30.0),
     **each("transport.threads", 1),

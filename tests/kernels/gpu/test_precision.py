@@ -40,6 +40,7 @@ def check(choice, is_first):
         exec(choice)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(torch.cuda, "set_device", lambda _: None)
+        patch.setattr(torch.cuda, "current_stream", MagicMock())
         patch.setattr(tensors.gpu, "cupy", MagicMock())
         tensors.share_with_torch(device)
     if not is_first:

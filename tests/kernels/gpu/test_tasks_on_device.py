@@ -97,6 +97,14 @@ def test_a_task_trains_as_on_the_cpu(gpu, case):
     assert_same_result(on_gpu, on_cpu)
 
 
+def test_cupy_works_on_the_stream_of_pytorch(gpu):
+    """The stand-in for CuPy refuses work on another stream."""
+    with gpu() as provided:
+        provided.cuda.stream = torch_cuda.Stream(7)
+        assert jobs.run("noisy", device="cuda:1", graph="path:2").status == "finished"
+        assert provided.cuda.cupy_stream == 7
+
+
 def wide_run(overrides=(), resume=False, **keys):
     keys = method("lt-admm-cc-inner", step_size=1e-4, parts=3, delay=True, compressor="eden:2") | keys
     problem = {"task": f"{__file__}:wide"}

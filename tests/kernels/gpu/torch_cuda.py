@@ -126,6 +126,9 @@ class Reusable:
     def __init__(self, owner, name, value):
         self.arguments, self.entered = (owner, name, value), []
 
+    def use(self):
+        setattr(*self.arguments)
+
     def __enter__(self):
         self.entered.append(setting(*self.arguments))
         self.entered[-1].__enter__()
@@ -170,6 +173,7 @@ def configured(cuda):
     cuda.cupy.cuda.set_allocator = partial(setattr, cuda, "cupy_allocator")
     attributes = {
         "set_device": lambda device: setattr(cuda, "current", device.index),
+        "current_stream": cuda.current_stream,
         "caching_allocator_alloc": cuda.caching_allocator_alloc,
         "caching_allocator_delete": cuda.caching_allocator_delete,
         "default_generators": [SimpleNamespace(manual_seed=partial(seeds.__setitem__, number)) for number in (0, 1)],

@@ -1,0 +1,58 @@
+"""A rank that leaves the script says so, and a rank that waits for the next run listens.
+
+Between runs a rank may compute for any time, so no timeout can tell that it has left. Each rank tells only the next
+one, which costs one message however large the job is.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from mpi4py import MPI
+
+from decentral.state import Array
+from decentral.transport.tags import Tag
+from decentral.transport.watchdog import Watchdog
+
+
+def lasting_buffer(count: int) -> Array:
+    """Return `count` integers that are never freed. MPI_Finalize may use them after Python has freed its own objects."""
+    return np.frombuffer(MPI.Alloc_mem(4 * count), np.int32)
+
+
+class Farewell:
+    """The notices of one private communicator, which `watch` watches. Creating it is COLLECTIVE."""
+
+    def __init__(self, watch: Watchdog):
+        self._watch = watch
+        self._comm: Any = watch.comm
+        self._previous = (self._comm.rank - 1) % self._comm.size
+        self._next = (self._comm.rank + 1) % self._comm.size
+        self._meetings = lasting_buffer(1)  # how many this rank has begun
+        self._meetings_of_previous = lasting_buffer(1)
+        self._meetings[0] = 0
+        # This opens the connection. A rank that leaves does not wait for that.
+        self._comm.Sendrecv(
+            self._meetings, self._next, Tag.FAREWELL, self._meetings_of_previous, self._previous, Tag.FAREWELL
+        )
+        self._notice = self._comm.Irecv(self._meetings_of_previous, self._previous, Tag.FAREWELL)
+
+    def meet(self) -> None:
+        """Wait for all ranks without a time limit, or end the job if one has left. This call is COLLECTIVE."""
+        self._meetings[0] += 1
+        barrier = self._comm.Ibarrier()
+        while barrier:
+            if not self._notice and self._meetings_of_previous[0] < self._meetings[0]:
+                names = self._watch.names
+                self._watch.end(
+                    f"decentral: rank {names[self._previous]} has left the script, but rank {names[self._comm.rank]} "
+                    "waits for it at the start of a run: let all ranks make the same calls"
+                )
+            MPI.Request.Waitany([barrier, self._notice])
+
+    def leave(self) -> None:
+        """Tell the next rank, without waiting for it, that this one takes part in no further run."""
+        self._comm.Isend(self._meetings, self._next, Tag.FAREWELL).Free()
+        if self._notice:
+            self._notice.Free()
