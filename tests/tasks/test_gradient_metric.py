@@ -214,8 +214,10 @@ def test_auto_takes_one_snapshot_per_pass_also_after_a_resume():
 def test_a_checkpoint_continues_with_other_gradient_samples():
     drawn = Drawn(0, sizes=[300, 20])
     keys = {"record": {"checkpoint": 2, "metrics": ["grad_norm_sq"]}}
-    run(drawn.keys() | keys | {"rounds": 2, "problem": {"loss_samples": 256}})
-    assert run(drawn.keys() | keys | {"rounds": 4}, resume=True)[0].record["resumed_from"] == 2
+    first, _ = run(drawn.keys() | keys | {"rounds": 2, "problem": {"loss_samples": 256}})
+    longer, _ = run(drawn.keys() | keys | {"rounds": 4}, resume=True)
+    assert longer.trace["grad_norm_sq"][0] == first.trace["grad_norm_sq"][0]  # It is that of the subsample.
+    assert longer.row["grad_norm_sq"] == pytest.approx(float(drawn.gradient(longer.x.mean(axis=0)).square().sum()))
 
 
 @pytest.mark.parametrize(("samples", "given", "times"), [(200, {}, 1), (200, {"every": 1}, 0), (12, {}, 0)])
