@@ -18,7 +18,8 @@ from decentral.transport.watchdog import Watchdog
 
 def lasting_buffer(count: int) -> Array:
     """Return `count` integers that are never freed. MPI_Finalize may use them after Python has freed its own objects."""
-    return np.frombuffer(MPI.Alloc_mem(4 * count), np.int32)
+    memory: Any = MPI.Alloc_mem(4 * count)
+    return np.frombuffer(memory, np.int32)
 
 
 class Farewell:

@@ -81,7 +81,7 @@ def watch_world(has_just_started: bool = False) -> None:
     """
     if _private_world:
         return
-    comm = MPI.COMM_WORLD
+    comm: MPI.Comm = MPI.COMM_WORLD
     if has_just_started or SURVIVES:
         call_roll(comm)
     if not SURVIVES:
