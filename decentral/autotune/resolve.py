@@ -363,7 +363,7 @@ def _drop_unused_keys(draft: Draft) -> None:
     """A key that the method's form does not use has no origin, and so is not shown."""
     choice = draft.choice
     for key in unused_keys(draft.method):
-        source, _ = choice.origins.pop(key)
+        source, _ = choice.origins.pop(key, Origin(Source.DEFAULT))  # `check_properties` configures another method.
         value = choice.parameters[key]
         if key == "relaxation" and source is Source.GIVEN and value != 0.5:
             choice.warnings.append(f"relaxation = {value:g} has no effect, because this form does not use it")

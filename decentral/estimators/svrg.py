@@ -27,6 +27,16 @@ def rounds_per_pass(samples: float, local_steps: int, batch: float) -> int:
     return max(1, round(samples / (local_steps * batch)))
 
 
+def _is_at(memory: Memory, x: Agents) -> bool:
+    """Return whether the snapshot of every agent is at x."""
+    if memory.point is None:
+        return False
+    is_equal: Any = (memory.point == x).all()
+    if not isinstance(x, np.ndarray):
+        is_equal = is_equal.get()  # from the GPU
+    return bool(is_equal)
+
+
 @dataclass(frozen=True)
 class SVRG:
     """A minibatch gradient whose variance is reduced by the full gradient at a snapshot, taken every `every` rounds.
@@ -83,7 +93,7 @@ class SVRG:
     def _renew(self, problem: Problem, memory: Memory, x: Agents, key: Key, who: Array) -> Evaluations:
         """Take the snapshot of the agents in the mask `who` (n,), and return the gradients that each evaluated."""
         samples = np.where(who, self._snapshot_sizes(problem.sizes), 0)
-        is_known = key.round == 0 and memory.point is not None and bool((memory.point == x).all())
+        is_known = key.round == 0 and _is_at(memory, x)  # `Oracle.init` has taken it.
         if not is_known and self._is_random(problem):
             self._random_snapshot(problem, memory, x, key, who)
         elif not is_known:

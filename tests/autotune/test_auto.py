@@ -210,9 +210,9 @@ def test_the_error_is_the_loss_if_the_smoothness_is_unknown() -> None:
     made, methods = descents(0.1, 0.2, centers=np.repeat(goal[None], 5, axis=0))
 
     def loss(points: Any) -> Any:
-        return 5 * np.linalg.norm(points - goal, axis=1), None
+        return 5 * np.linalg.norm(points - goal, axis=1)
 
-    made.problem = SimpleNamespace(evaluate=loss)
+    made.problem = SimpleNamespace(loss_sums=loss)
     found = compression._rounds(made, methods, [1.0, 1.0], np.nan, 60.0)
     np.testing.assert_allclose([rounds for rounds, _ in found], [2 * m.rounds for m in methods], rtol=1e-6)
 

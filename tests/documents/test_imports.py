@@ -22,7 +22,7 @@ FILES = {
     for path in (ROOT / folder).rglob("*.py")
 }
 HOMES = {
-    "mpi4py": {"decentral.transport.mpi"},
+    "mpi4py": {"decentral.transport.mpi", "decentral.transport.farewell"},
     "torch": {"decentral.networks", "decentral.torch"},
     "greenlet": {"decentral.torch"},
     "cupy": {"decentral.kernels.gpu"},

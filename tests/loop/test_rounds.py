@@ -97,13 +97,13 @@ def test_an_error_leaves_nothing_half_made() -> None:
 
 
 def test_methods_are_run_in_one_place() -> None:
-    """`.round(` of anything but NumPy, tensors and a base class is called once in the package."""
+    """`.round(` of anything but NumPy, tensors, a base class and a method's own recursion is called once in the package."""
     found = []
     for path in sorted(Path(decentral.__file__).parent.rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "round":
                 owner = ast.unparse(node.func.value)
-                if node.args and owner not in ("np", "super()"):
+                if node.args and owner not in ("np", "super()") and not owner.startswith("recursion("):
                     found.append(f"{path.name}: {ast.unparse(node)}")
     assert found == ["loop.py: method.round(state, k - setup.first, hood, gradients)"]
 

@@ -47,7 +47,7 @@ def test_warnings_that_differ_only_in_numbers_and_graphs_share_a_line(made):
 
 
 @pytest.mark.core
-@pytest.mark.parametrize(("tried", "ending"), [(False, "the run stalled"), (True, "It went on with --set a=1")])
+@pytest.mark.parametrize(("tried", "ending"), [(False, "the run stalled"), (True, "It went on with a=1")])
 def test_a_miss_has_the_recorded_cause_and_only_a_remedy_that_was_tried(made, tried, ending):
     advice = {"text": "stalled. It went on with --set a=1", "set": ["a=1"], "tried": tried}
     (line,) = lines([made("D-PSGD", "ring", cause="stall", finding="stalled", advice=advice)], Kind.MISS)

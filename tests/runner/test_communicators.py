@@ -64,6 +64,7 @@ if users:
             short_lived = group.Dup()
             decentral.setup(ridge(seed), ranks=short_lived).close()
             short_lived.Free()
+        group.Barrier()  # MPI releases a freed communicator once the other rank's farewell has arrived.
         assert resources() == before
     refused("COMM_NULL", lambda: solve(0, MPI.COMM_NULL))
     group.send("own", 1 - group.rank, tag=31001)

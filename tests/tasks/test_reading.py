@@ -37,7 +37,7 @@ def test_only_the_samples_of_the_steps_are_read():
 
 def test_svrg_reads_each_batch_once():
     indices, _ = reads(workers=0, rounds=3, estimator=ESTIMATORS[1])
-    assert len(indices) == 4 * (3 * 2 * 4 + 2 * 10)  # `init` and round 0 take a snapshot
+    assert len(indices) == 4 * (3 * 2 * 4 + 10)  # Round 0 uses the snapshot of `init`.
 
 
 def test_workers_foresee_the_next_batches():

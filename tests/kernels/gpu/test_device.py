@@ -207,7 +207,8 @@ def test_gradients(cuda, est, given, even, kind):
     advance(one, 8)
     strict.counts.clear()
     advance(other, 8)
-    assert strict.counts["fetched"] == strict.counts["waited"] == 0
+    reads = int(kind is TorchModule and "svrg" in est["name"])  # Round 0 asks whether it has its snapshot already.
+    assert strict.counts["fetched"] == reads and strict.counts["waited"] <= reads
     assert given is None or strict.counts["given"] == round(8 * 5 * given)
     for key, a in arrays(one).items():
         np.testing.assert_allclose(arrays(other)[key], a, rtol=1e-12, atol=1e-12, err_msg=key)

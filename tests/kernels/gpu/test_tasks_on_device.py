@@ -97,10 +97,16 @@ def test_a_task_trains_as_on_the_cpu(gpu, case):
     assert_same_result(on_gpu, on_cpu)
 
 
-def test_cupy_works_on_the_stream_of_pytorch(gpu):
-    """The stand-in for CuPy refuses work on another stream."""
-    with gpu() as provided:
-        provided.cuda.stream = torch_cuda.Stream(7)
+def test_cupy_works_on_the_stream_of_pytorch(gpu, monkeypatch):
+    """The stand-in refuses CuPy's work on another stream. The check of the GPU shares no array, and precedes the switch."""
+    with gpu() as provided, monkeypatch.context() as patch:
+        set_device = torch.cuda.set_device
+
+        def set_device_with_stream(device):
+            set_device(device)
+            provided.cuda.stream = torch_cuda.Stream(7, follows=provided.cuda.counts["work"])
+
+        patch.setattr(torch.cuda, "set_device", set_device_with_stream)
         assert jobs.run("noisy", device="cuda:1", graph="path:2").status == "finished"
         assert provided.cuda.cupy_stream == 7
 
