@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from typing import Any
 
-from decentral import logs
+from decentral import estimators, logs
 from decentral.errors import counted
 from decentral.experiment import Experiment, marks, shell
 from decentral.experiment.network_tables import NetworkTable, TimeTable
@@ -206,6 +206,8 @@ def header(record: RunRecord, experiment: Experiment | None = None) -> list[str]
     if experiment:
         method, estimator = experiment.method()
         table = _without_defaults(table, method)
+        if getattr(estimator, "every", None) == "auto":  # L-SVRG then runs with a probability that nobody has given.
+            estimator = estimators.build(record.parameters["estimator"])
         table["estimator"] = _without_defaults(record.parameters["estimator"], estimator)
     lines += [
         f"graph     {graph.name}: {graph.agents} agents, {edges}, spectral gap {graph.gap:.3g}",

@@ -109,7 +109,7 @@ class SVRG:
         if mode_of(problem):
             network = cast(NeuralProblem, problem)
             samples = np.where(who, self._snapshot_sizes(problem.sizes), 0)
-            mean, _ = Training(network, memory.statistics).mean_gradient(x, key, self.batch, samples)
+            mean = Training(network, memory.statistics).mean_gradient(x, key, self.batch, samples)
         else:
             mean, _ = sampled(problem, x, key, self.snapshot_samples)
         selected = problem.give(who[:, None])

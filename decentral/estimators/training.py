@@ -79,8 +79,8 @@ class Training:
         g += mean
         return self._finished(g, x), 2 * np.minimum(sizes, of_agents(batch, key.ids))
 
-    def mean_gradient(self, x: Agents, key: Key, batch: Batch, samples: Array) -> tuple[Agents, Array]:
-        """Average the gradients of minibatches that cover `samples[i]` random samples of agent i, and count the work.
+    def mean_gradient(self, x: Agents, key: Key, batch: Batch, samples: Array) -> Agents:
+        """Average the gradients of minibatches that cover `samples[i]` random samples of agent i.
 
         Each minibatch is distributed like that of a training step, and counts by the items that its loss averages over.
         """
@@ -98,7 +98,7 @@ class Training:
             all_items += items
             mean += self._scaled(g, items / np.maximum(counts, 1))
         all_items[all_items == 0] = 1.0  # The mean is zero there.
-        return self._scaled(mean, counts / all_items), counts
+        return self._scaled(mean, counts / all_items)
 
     def covering(self, key: Key, batch: Batch, samples: Array) -> Array:
         """Return the gradients (n,) that `mean_gradient` evaluates. BatchNorm needs a full last minibatch."""

@@ -12,6 +12,7 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 import decentral
+from decentral.cli import main
 from decentral.errors import ConfigError
 from tests.all_cases import long
 
@@ -227,6 +228,20 @@ def test_a_run_says_if_the_default_spends_most_gradients_on_snapshots(samples, g
     keys = {"data": {"X": X, "y": X[:, 0]}, "problem": "least-squares", "graph": "path:2", "rounds": 2}
     said = run(keys | {"algorithm": algorithm})[1]
     assert sum('every = "auto" takes one per pass, here every 20 rounds' in line for line in said) == times
+
+
+def test_the_refusal_of_saga_offers_one_snapshot_per_pass():
+    keys = Drawn(0).keys() | {"rounds": 1}
+    keys["algorithm"]["estimator"] = "saga"
+    with pytest.raises(ConfigError, match='name = "svrg", batch = 32, every = "auto"'):
+        run(keys)
+
+
+def test_the_summary_shows_the_probability_that_auto_chose(tmp_path, capsys):
+    estimator = 'estimator = { name = "l-svrg", batch = 20, every = "auto" }'
+    (tmp_path / "a.toml").write_text(f'graph = "path:2"\nrounds = 2\n[algorithm]\nname = "lead"\n{estimator}\n')
+    main(["run", "a.toml", "--set", "algorithm.step_size=0.1"])
+    assert "l-svrg(batch=20, probability=0.2)" in capsys.readouterr().out
 
 
 def test_auto_and_a_probability_exclude_each_other():
