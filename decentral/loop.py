@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
+    from decentral.problems.coordinates import Coordinates
     from decentral.storage.checkpoint import Checkpoint
 
 
@@ -113,6 +114,13 @@ class Setup:
         self.hood.close()
         if isinstance(self.problem, NeuralProblem):
             self.problem.close()
+
+    @property
+    def coordinates(self) -> Coordinates | None:
+        """With problem.precondition, the coordinates of the states. Their `to_original` gives the weights of the features."""
+        if self.data is None:
+            return None
+        return self.data.coordinates
 
     @property
     def plan(self) -> str:

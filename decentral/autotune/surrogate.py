@@ -272,8 +272,9 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
         return _sketched(losses, kind, facts)
     agents, samples = np.arange(facts.agents), facts.agents * facts.samples
     small = samples * facts.d <= MAX_DATA_ENTRIES and facts.agents * facts.d <= MAX_HESSIAN_ENTRIES
-    if small or type(kind) not in LINEAR_MODELS or (columns := kind.X.shape[1]) <= MAX_COLUMNS:
+    if small or not _can_project(kind):
         return losses(agents, math.ceil(samples * facts.d / MAX_DATA_ENTRIES))
+    columns = kind.X.shape[1]
     wide: Any = losses(agents, math.ceil(2 * samples * columns / MAX_DATA_ENTRIES))
     X = wide.X
     if wide.has_free_intercept:  # Its column must stay apart from the penalized ones.
@@ -296,7 +297,7 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
 
 def reduced_width(kind: Any, facts: Facts) -> int:
     """Return about how many entries the longest row of an agent has in a search with `reduced_problem`."""
-    is_projected = type(kind) in LINEAR_MODELS and not facts.stochastic and kind.X.shape[1] > MAX_COLUMNS
+    is_projected = _can_project(kind) and not facts.stochastic
     if not is_projected and not has_sparse_samples(kind):
         return facts.d
     columns: int = kind.X.shape[1]
@@ -304,6 +305,11 @@ def reduced_width(kind: Any, facts: Facts) -> int:
     if has_sparse_samples(kind):
         return min(columns, SKETCH_COLUMNS[0]) * outputs
     return max(columns, MIN_COLUMNS * outputs)  # At least one whole sample of each agent is read.
+
+
+def _can_project(kind: Any) -> bool:
+    """Whether the problem has many dense features that a rotation may mix, because they have one l2."""
+    return type(kind) in LINEAR_MODELS and kind.X.shape[1] > MAX_COLUMNS and kind.l2_by_feature is None
 
 
 def has_sparse_samples(problem: Any) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,7 +12,7 @@ from msgspec.structs import asdict, replace
 
 from decentral import data, logs, problems
 from decentral.data import lazy, scratch, sparse
-from decentral.data.dataset import FREE
+from decentral.data.dataset import FREE, divided
 from decentral.data.nodes import BY_NAME, Nodes
 from decentral.data.sites import Shares
 from decentral.errors import ConfigError, DataError, listed
@@ -22,6 +23,7 @@ from decentral.graph.weights import MixingMatrix
 from decentral.metrics.held_out import CommonRows, HeldOut, SiteRows
 from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem
+from decentral.problems.coordinates import Coordinates
 from decentral.problems.kind import Evaluator
 from decentral.registry import named
 from decentral.state import Array
@@ -72,6 +74,7 @@ class Data(Struct, eq=False):
     Attributes:
         shares: If each agent has its own file, the summary of all sites. `dataset` then has only this rank's rows.
         first_reader: Whether the file was read as version 0.1.0 did; see `data.first_reader`.
+        coordinates: With problem.precondition, those in which the losses get the samples.
     """
 
     dataset: data.Dataset
@@ -79,6 +82,7 @@ class Data(Struct, eq=False):
     split: str
     shares: Shares | None = None
     first_reader: bool = False
+    coordinates: Coordinates | None = None
 
     @property
     def rows(self) -> int:
@@ -197,16 +201,27 @@ class Data(Struct, eq=False):
     def problem(self, experiment: Experiment, own: Array, every: int = 1, in_file: bool = False) -> Problem:
         """Build the local losses of the agents `own`, on one in `every` of their samples. See `data.partition`."""
         dataset = replace(self.dataset, y=_targets(self.dataset, experiment))
-        samples = data.partition(dataset, self.owner, own, every, experiment.dtype, in_file)
+        dtype = experiment.dtype
+        if self.coordinates is not None:
+            dtype = "float64"  # Rounding must wait until the columns are centered.
+        X, y, ptr = data.partition(dataset, self.owner, own, every, dtype, in_file)
         for array in sparse.arrays(dataset.X):
             scratch.release_pages(array)
-        is_free = has_free_intercept(experiment)
-        found = problems.OwnData(
-            own, experiment.seed, experiment.dtype, *samples, len(dataset.classes), has_free_intercept=is_free
-        )
+        found = problems.OwnData(own, experiment.seed, experiment.dtype, X, y, ptr, len(dataset.classes))
+        if self.coordinates is None:
+            found = replace(found, has_free_intercept=has_free_intercept(experiment))
+        else:
+            X = _in_coordinates(X, ptr, self.coordinates, experiment.dtype, in_file)
+            found = replace(found, X=X, l2_by_feature=self.coordinates.l2)
         problem = problems.build(experiment.problem, found)
         problem.public = self.public(experiment)
         return problem
+
+    def _as_seen(self, X: Array) -> tuple[Array, float]:
+        """Return test or public rows in the `coordinates` of the losses, and their `Dataset.unit`."""
+        if self.coordinates is None:
+            return X, self.dataset.unit
+        return lazy.applied(divided(X, self.dataset.unit), self.coordinates.samples), 1.0
 
     def public(self, experiment: Experiment) -> tuple[Array, Array] | None:
         """The samples that all agents have, see `Problem.public`; None where they have no classes."""
@@ -216,7 +231,7 @@ class Data(Struct, eq=False):
         if sparse.is_sparse(X):
             X = sparse.dense(X, "data.public", "Public samples are stored as a dense array: lower data.public")
         classes = y if self.dataset.text else replace(self.dataset, y=y).indices()
-        features = data.numbers(X, self.dataset.unit, experiment.dtype)
+        features = data.numbers(*self._as_seen(X), experiment.dtype)
         return np.require(features, requirements="W"), classes  # PyTorch warns about read-only arrays
 
     def held_out(self, experiment: Experiment) -> HeldOut | None:
@@ -227,7 +242,8 @@ class Data(Struct, eq=False):
         if self.shares is not None and experiment.gone:
             staying = np.flatnonzero(~np.isin(self.shares.test_owner, experiment.gone))
             X, y = X[staying], y[staying]
-        return HeldOut(X, _targets(replace(self.dataset, y=y), experiment), self.dataset.unit, experiment.dtype)
+        X, unit = self._as_seen(X)
+        return HeldOut(X, _targets(replace(self.dataset, y=y), experiment), unit, experiment.dtype)
 
     def evaluator(self, experiment: Experiment, problem: Problem, hood: Neighborhood) -> Evaluator | None:
         """Return the test set for `Metrics`, or None."""
@@ -254,6 +270,19 @@ class Data(Struct, eq=False):
             source=dataset.source, split=self.split, classes=[*dataset.classes],
             agents=[Holding.of(holding) for holding in holdings],
         ).content  # fmt: skip
+
+
+def _in_coordinates(X: Array, ptr: Array, coordinates: Coordinates, dtype: str, in_file: bool) -> Array:
+    """Return the samples in these coordinates. Each block has rows of one agent, so its bits do not depend on the others."""
+    changed = np.empty(X.shape, dtype)
+    if in_file:
+        changed = scratch.zeros(X.shape, np.dtype(dtype))
+    height = max(1, lazy.BLOCK // X.shape[1])
+    for start, stop in itertools.pairwise(ptr):
+        for first in range(start, stop, height):
+            block = slice(first, min(first + height, stop))
+            changed[block] = coordinates.samples(X[block])
+    return changed
 
 
 def has_free_intercept(experiment: Experiment) -> bool:

@@ -316,7 +316,7 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
         fields = dataclasses.fields(algorithms.load(name)) if isinstance(name, str) else ()
         keys["algorithm"] = ["estimator", *(f.name for f in fields if f.init)]
     # A newer key that another table has too, such as the loss of a neural network, stays that table's.
-    newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.nonsmooth.KEYS}
+    newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.SHARED_KEYS}
     newer["data"] = ["weighting"]
     newer["time"] = keys["time"]
     keys["time"] = ["t_g", "t_c", "t_server"]

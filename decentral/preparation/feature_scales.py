@@ -17,7 +17,7 @@ from decentral.experiment.assembly import Data
 from decentral.logs import short_number
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem, can_free_intercept
-from decentral.problems.linear_models import LinearModel
+from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic
 from decentral.problems.softmax import Softmax
 from decentral.state import Array
 
@@ -68,7 +68,7 @@ def warnings(data: Data | None, problem: Problem, ranks: Ranks) -> list[str]:
         return []
     dataset = data.dataset
     scale = dataset.parameters.get("scale")
-    if scale == "standard":
+    if scale == "standard" or data.coordinates is not None:
         return []
     columns = _columns(problem.X, ranks, is_private=data.shares is not None)
     if columns.rows < FEWEST:
@@ -83,7 +83,13 @@ def warnings(data: Data | None, problem: Problem, ranks: Ranks) -> list[str]:
     settings = _settings(dataset, problem, has_offsets=bool(offsets))
     remedy = _remedy(settings, must_center=bool(offsets) and sparse.is_sparse(dataset.X))
     text = f"the features are badly scaled, so training may be slow or end with a poor model: {evidence}. {remedy}"
+    if _can_precondition(problem):
+        text += ". Or set problem.precondition = true, which leaves the objective as it is"
     return [Advisory.of(text, settings)]
+
+
+def _can_precondition(problem: Problem) -> bool:
+    return type(problem) in (Logistic, LeastSquares, Softmax) and problem.nonsmooth_term is None
 
 
 def _columns(X: Any, ranks: Ranks, is_private: bool) -> Columns:

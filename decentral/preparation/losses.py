@@ -13,7 +13,8 @@ from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import common_data, sites
+from decentral.preparation import common_data, preconditioning, sites
+from decentral.preparation.reading import Reading
 from decentral.problems import Problem
 from decentral.state import Array
 
@@ -26,14 +27,15 @@ class Losses:
     problem: Problem
 
 
-def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, first_reader: bool) -> Losses:
+def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, reading: Reading) -> Losses:
     """Return the losses of this rank's agents, ready for a run. `source` is from `ProblemKind.load`. COLLECTIVE."""
     graph = hood.graph
     own = graph.ids[hood.agents]
-    data = _data(e, ranks, graph, hood.placement, first_reader)
+    data = _data(e, ranks, graph, hood.placement, reading.first_reader)
     if data is None:
         problem = ranks.together(lambda: without_data(e, own, graph.n_agents + len(e.gone), source))
     else:
+        data = preconditioning.applied(e, data, own, ranks, reading.coordinates)
         problem = ranks.together(lambda: data.problem(e, own))
     if e.weights_by_samples:
         samples = hood.sum(np.array([float(problem.sizes.sum())]))[0]

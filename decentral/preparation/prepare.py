@@ -35,7 +35,7 @@ from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import checks, communication, feature_scales, same_code, sites
+from decentral.preparation import checks, communication, feature_scales, preconditioning, same_code, sites
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.losses import Losses, of_rank
 from decentral.preparation.reading import Reading
@@ -194,7 +194,7 @@ def load_problem(
         e = stored.with_order(e)
     # A run that another version began may have other rows or another graph than new runs of the same setting.
     cache = Cache()
-    if losses is None and not reading.first_reader and stored is None:
+    if losses is None and not reading.first_reader and stored is None and reading.coordinates is None:
         cache = cache_for(e, ranks)
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
     workers = 0
@@ -219,13 +219,14 @@ def load_problem(
             cleanup.enter_context(closed_on_error(hood))
             if trouble := ranks.trouble():
                 log.warning(trouble)
-            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading.first_reader))
+            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading))
         else:
             same_code.require(e, ranks)
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype)
             cleanup.enter_context(closed_on_error(hood))
             local = Losses(None, losses)
         problem = local.problem
+        preconditioning.announce(e, local.data)
         unify_start(e, problem, ranks)
         checks.check_problem(e, method, problem, local.data, hood)
 

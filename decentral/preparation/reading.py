@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from decentral import logs
 from decentral.experiment import Experiment
+from decentral.problems.coordinates import Coordinates
 from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
@@ -23,11 +24,13 @@ class Reading:
         first_reader: Whether the data file is read as by version 0.1.0.
         reader: The value of data.reader, if it is not that of the configuration.
         graph_folder: The folder whose run.json describes the graph of a graph file.
+        coordinates: With problem.precondition, those of the state that the run continues from.
     """
 
     first_reader: bool = False
     reader: str | None = None
     graph_folder: Path | None = None
+    coordinates: Coordinates | None = None
 
     @classmethod
     def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
@@ -39,7 +42,10 @@ class Reading:
         graph_folder = None
         if e.graph.topology.startswith("file:") and checkpoint.path.name:
             graph_folder = checkpoint.folder
-        return cls(has_file and checkpoint.first_reader, reader, graph_folder)
+        coordinates = None
+        if checkpoint.coordinates:
+            coordinates = Coordinates(**checkpoint.coordinates)
+        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates)
 
     def applied(self, e: Experiment) -> Experiment:
         """Return the experiment with this `reader`, and tell the user of any older reading."""

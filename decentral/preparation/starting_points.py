@@ -118,7 +118,10 @@ def _given(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
     has_statistics = ranks.share(read)
     if has_statistics and own_statistics is not None:
         own_statistics[...] = _distributed(statistics, own_statistics.shape[1], setup, ranks)
-    return _distributed(x, problem.d, setup, ranks)
+    rows = _distributed(x, problem.d, setup, ranks)
+    if setup.coordinates is not None:
+        rows = setup.coordinates.from_original(rows)
+    return rows
 
 
 def _stored_statistics(e: Experiment, setup: Setup, agents: int) -> Array | None:

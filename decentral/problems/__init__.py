@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+from collections.abc import Mapping
 from pkgutil import resolve_name
 from typing import Any, get_type_hints
 
@@ -12,9 +13,9 @@ from decentral.errors import ConfigError, unknown_key
 from decentral.first_keys import drop_new_defaults
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
-from decentral.problems.intercept import NonsmoothOfWeights
 from decentral.problems.kind import ProblemKind
 from decentral.problems.neural import NeuralKind, NeuralProblem
+from decentral.problems.penalty import NonsmoothOfWeights
 from decentral.registry import Registry, construct, named
 
 _REGISTRY = Registry("problem", "problem.name", {
@@ -29,6 +30,11 @@ _REGISTRY = Registry("problem", "problem.name", {
 }, Problem)  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
 _LINEAR = ("logistic", "nonconvex-logistic", "least-squares", "softmax")
+PRECONDITION = "precondition"
+PRECONDITIONED = ("logistic", "least-squares", "softmax")
+"""The problems that take this key."""
+SHARED_KEYS = (*nonsmooth.KEYS, PRECONDITION)
+"""The keys of [problem] that are no fields of its class."""
 _KINDS = {"torch": "decentral.networks.array_kind:ArrayKind", "task": "decentral.networks.task_kind:TaskKind"}
 __all__ = ["NAMES", "OwnData", "Problem", "build", "gradient", "keys_of", "load", "resolved", "takes_sparse"]
 __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
@@ -63,8 +69,11 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
     name = values.pop("name", "logistic")
     kind = load(name)
     term = pop_nonsmooth(kind, values)
+    preconditions = _pop_precondition(name, term, values)
     keys = keys_of(kind, values)
     filled = {"name": name, **dataclasses.asdict(keys)}
+    if preconditions:
+        filled[PRECONDITION] = True
     drop_new_defaults(filled, keys, "problem", kind)
     return filled | (term.given() if term else {})
 
@@ -73,11 +82,33 @@ def pop_nonsmooth(kind: Any, values: dict[str, Any]) -> nonsmooth.Nonsmooth | No
     """Remove the keys of the nonsmooth term from those of [problem], and return it. A problem keeps its own `l1`."""
     own = {field.name for field in dataclasses.fields(kind.table or _table(kind))}
     for key in values:
-        if key not in (*own, *nonsmooth.KEYS) and "params" not in own:  # `construct` has a hint about `params`.
-            raise ConfigError(unknown_key("key in [problem]", key, own | {*nonsmooth.KEYS}))
+        if key not in (*own, *SHARED_KEYS) and "params" not in own:  # `construct` has a hint about `params`.
+            raise ConfigError(unknown_key("key in [problem]", key, own | {*SHARED_KEYS}))
     given = {key: values.pop(key) for key in nonsmooth.KEYS if key in values and key not in own}
     term = construct(nonsmooth.Nonsmooth, given, "problem")
     return term if term.given() else None
+
+
+def _pop_precondition(name: str, term: nonsmooth.Nonsmooth | None, values: dict[str, Any]) -> bool:
+    """Remove the key `precondition` from those of [problem], and return its value. A problem keeps its own such key."""
+    kind = load(name)
+    if any(field.name == PRECONDITION for field in dataclasses.fields(kind.table or _table(kind))):
+        return False
+    value = values.pop(PRECONDITION, False)
+    if not isinstance(value, bool):
+        raise ConfigError(f"problem.precondition = {value!r}: give true or false")
+    if value and name not in PRECONDITIONED:
+        raise ConfigError(
+            f'problem.precondition works with the problems {", ".join(PRECONDITIONED)}, but the problem is "{name}": remove it'
+        )
+    if value and term is not None:
+        raise ConfigError(f"problem.precondition rotates the weights, which would change {term}: remove one of them")
+    return value
+
+
+def is_preconditioned(table: Mapping[str, Any]) -> bool:
+    """Whether a resolved table [problem] asks for the change of `coordinates`."""
+    return table["name"] in PRECONDITIONED and bool(table.get(PRECONDITION))
 
 
 def build(table: dict[str, Any], own: OwnData) -> Problem:
@@ -85,6 +116,9 @@ def build(table: dict[str, Any], own: OwnData) -> Problem:
     values = dict(table)
     kind = load(values.pop("name"))
     term = pop_nonsmooth(kind, values)
+    _pop_precondition(table["name"], term, values)
+    if own.l2_by_feature is not None:
+        values["l2"] = float(own.l2_by_feature.max())
     keys = keys_of(kind, values)
     if own.has_free_intercept:
         if not can_free_intercept(kind):

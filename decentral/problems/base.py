@@ -37,6 +37,7 @@ class OwnData(Struct, frozen=True, eq=False):
         split: The value of `data.split`, for a problem that brings its own samples.
         source: What such a problem has loaded; see `ProblemKind.load`.
         has_free_intercept: Whether the last feature is a column of ones whose weights no penalty applies to.
+        l2_by_feature: With `problem.precondition`, the l2 of each feature, which replaces that of the table.
     """
 
     agents: Array
@@ -50,9 +51,10 @@ class OwnData(Struct, frozen=True, eq=False):
     split: str | dict[str, Any] | None = None
     source: Any = None
     has_free_intercept: bool = False
+    l2_by_feature: Array | None = None
 
 
-FILLED = ("X", "y", "ptr", "classes", "has_free_intercept")
+FILLED = ("X", "y", "ptr", "classes", "has_free_intercept", "l2_by_feature")
 """The fields of a problem that are filled from its data. All others are keys of [problem]."""
 
 

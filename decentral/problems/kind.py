@@ -121,7 +121,9 @@ class ProblemKind:
         """Return the table [problem] in a line."""
         parts = [self.problem_class.label or table["name"]]
         for key, value in table.items():
-            if isinstance(value, float):
+            if key == "precondition" and value is True:
+                parts.append("preconditioned (our addition)")
+            elif isinstance(value, float):
                 parts.append(f"{key} = {value:g}")
             elif key != "name" and value != {}:
                 parts.append(f"{key} = {value}")

@@ -18,8 +18,8 @@ from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError, listed
 from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
-from decentral.problems.intercept import convexity_of_ridge, penalized
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
+from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -47,6 +47,7 @@ class LinearModel(Problem):
         ptr: Offsets, shape (n + 1,). The samples of local agent i are `ptr[i]:ptr[i + 1]`.
         l2: The weight λ of the regularizer r(x) = (λ/2)‖x‖².
         has_free_intercept: Whether the regularizer leaves out the weight of the last feature.
+        l2_by_feature: A separate λ for each feature. `l2` must then be the largest of them.
 
     Raises:
         ProblemError: If an agent has no samples.
@@ -58,6 +59,7 @@ class LinearModel(Problem):
     ptr: Array
     l2: float = 0.1
     has_free_intercept: bool = field(default=False, kw_only=True)
+    l2_by_feature: Array | None = field(default=None, kw_only=True)
     name: ClassVar[str] = ""
     convex: ClassVar[bool] = True
     arrays: ClassVar[tuple[str, ...]] = ("X", "y")
@@ -109,6 +111,8 @@ class LinearModel(Problem):
         moved: LinearModel = super().to_device(device)
         moved._logistic = None
         moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
+        if self.l2_by_feature is not None:
+            moved.l2_by_feature = device.give(self.l2_by_feature.astype(self.X.dtype))
         if (self.sizes == self.sizes[0]).all():  # Otherwise each agent needs its own product.
             moved._stacked = moved.X.reshape(self.n, -1, self.d)
         if is_built_in(self) and self._logistic is not None:
@@ -120,7 +124,8 @@ class LinearModel(Problem):
 
     @property
     def _is_ridge(self) -> bool:
-        return type(self).regularizer is LinearModel.regularizer
+        """Whether the regularizer is that of the kernels, which have one l2."""
+        return type(self).regularizer is LinearModel.regularizer and self.l2_by_feature is None
 
     def some(self, who: Array) -> LinearModel:
         subset: LinearModel = super().some(who)
@@ -205,9 +210,11 @@ class LinearModel(Problem):
         return out
 
     def regularizer(self, x: Agents) -> Agents | float:
-        return self.l2 * penalized(self, x) if self.l2 else 0.0
+        return ridge_gradient(self, x) if self.l2 else 0.0
 
     def penalty(self, points: Array) -> Array:
+        if self.l2_by_feature is not None:
+            return 0.5 * np.einsum("kd,kd->k", points, ridge_gradient(self, points))
         points = penalized(self, points)
         return 0.5 * self.l2 * np.einsum("kd,kd->k", points, points)
 
@@ -263,7 +270,7 @@ class LinearModel(Problem):
         return sum(kernels.each(of_part, self._parts()), self.n * self.penalty_hessian(point))
 
     def penalty_hessian(self, point: Array) -> Array:
-        return self.l2 * penalized(self, np.eye(self.d, dtype=self.X.dtype))
+        return ridge_gradient(self, np.eye(self.d, dtype=self.X.dtype))
 
     def outputs(self, x: Agents, X: Array) -> Array:
         return np.matmul(X, x[:, :, None])
@@ -400,7 +407,9 @@ class LeastSquares(LinearModel):
 
     def _least_curvature(self, gram: Array, samples: int = 1) -> np.floating:
         """Return what the matrix gram/samples (d, d) adds to the strong convexity that `l2` guarantees."""
-        if self.has_free_intercept:
-            gram = gram + samples * self.penalty_hessian(np.zeros(self.d))
+        if self.has_free_intercept or self.l2_by_feature is not None:
+            beyond_guarantee = self.penalty_hessian(np.zeros(self.d))
+            beyond_guarantee[np.diag_indices(self.d)] -= convexity_of_ridge(self)
+            gram = gram + samples * beyond_guarantee
         least: np.floating = eigenvalues(gram)[0] / samples
         return least

@@ -14,8 +14,8 @@ from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem, largest_eigenvalue, samples_of, sizes_of, softmax
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
-from decentral.problems.intercept import convexity_of_ridge, penalized
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
+from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -45,6 +45,7 @@ class Softmax(Problem):
         classes: The number of classes.
         l2: The coefficient of the L2 regularizer.
         has_free_intercept: Whether the regularizer leaves out the weights of the last feature.
+        l2_by_feature: A separate λ for each feature. `l2` must then be the largest of them.
     """
 
     X: Array
@@ -53,10 +54,13 @@ class Softmax(Problem):
     classes: int = 0
     l2: float = 0.1
     has_free_intercept: bool = field(default=False, kw_only=True)
+    l2_by_feature: Array | None = field(default=None, kw_only=True)
     name: ClassVar[str] = "softmax"
     label: ClassVar[str] = "softmax regression"
     targets: ClassVar[str] = "classes"
     convex: ClassVar[bool] = True
+    largest_curvature: ClassVar[float] = 0.5
+    """A bound on the norm of the Hessian of log-sum-exp."""
     arrays: ClassVar[tuple[str, ...]] = ("X",)
     n: int = field(init=False)
     d: int = field(init=False)
@@ -93,15 +97,22 @@ class Softmax(Problem):
 
     def sample_smoothness(self) -> Samples:
         """Return the smoothness constant of each sample's loss, without the regularizer."""
-        return 0.5 * squared_norms(self.X)
+        return self.largest_curvature * squared_norms(self.X)
 
     def to_device(self, device: Device) -> Softmax:
         moved: Softmax = super().to_device(device)
         moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
+        if self.l2_by_feature is not None:
+            moved.l2_by_feature = device.give(self.l2_by_feature.astype(self.X.dtype))
         moved._one_hot = device.give(np.eye(self.classes, dtype=self.X.dtype)[self.y])
         if is_built_in(self):
-            moved._device_samples = DeviceSamples(device.give(self._labels), self.ptr, Loss.SOFTMAX)
+            moved._device_samples = DeviceSamples(device.give(self._labels), self.ptr, Loss.SOFTMAX, self._is_ridge)
         return moved
+
+    @property
+    def _is_ridge(self) -> bool:
+        """Whether the regularizer is that of the kernels, which have one l2."""
+        return self.l2_by_feature is None
 
     @property
     def _compiled(self) -> bool:
@@ -157,9 +168,11 @@ class Softmax(Problem):
             return super().estimate(x, index, table, mean, renew)
         g = np.empty((self.n, self.d), self.X.dtype)
         flat_table = None if table is None else table.reshape(-1)
-        penalty = (self.l2, self.has_free_intercept)
+        penalty = (self.l2 if self._is_ridge else 0.0, self.has_free_intercept)
         arguments = (np.ascontiguousarray(x), self._labels, self.classes, *penalty, flat_table, mean, renew)
         kernels.c.glm_estimate(self.X, self.ptr, index, *arguments, g)
+        if not self._is_ridge:
+            g += self.regularizer(x)
         return g
 
     def combine(self, coefficients: Array, index: Array | None = None) -> Agents:
@@ -180,7 +193,7 @@ class Softmax(Problem):
         return out
 
     def regularizer(self, x: Agents) -> Agents | float:
-        return self.l2 * penalized(self, x) if self.l2 else 0.0
+        return ridge_gradient(self, x) if self.l2 else 0.0
 
     def _parts(self) -> list[slice]:
         rows = max(1, PART // self.X.shape[1])
@@ -203,6 +216,9 @@ class Softmax(Problem):
             return loss, self._weighted_sums(weights[:, None] * self._error(t)).ravel()
 
         losses, gradients = zip(*kernels.each(of_point, list(self._matrix(points))), strict=True)
+        if self.l2_by_feature is not None:
+            slopes = self.n * ridge_gradient(self, points)
+            return 0.5 * np.einsum("kd,kd->k", points, slopes) + losses, slopes + gradients
         ridge = self.n * self.l2
         points = penalized(self, points)
         return 0.5 * ridge * np.einsum("kd,kd->k", points, points) + losses, ridge * points + gradients
@@ -241,13 +257,12 @@ class Softmax(Problem):
             H[b, :, a, :] = H[a, :, b, :]
 
         list(kernels.each(fill_block, [(a, b) for a in range(self.classes) for b in range(a + 1)]))
-        return H.reshape(self.d, self.d) + self.n * self.l2 * penalized(self, np.eye(self.d))
+        return H.reshape(self.d, self.d) + self.n * ridge_gradient(self, np.eye(self.d))
 
     def constants(self) -> tuple[Array, Array, Array]:
-        # the Hessian of log-sum-exp is at most 1/2 in norm
         parts = (self.X[own] for own in self.slices())
         grams = ((X @ X.T if X.shape[1] > max(len(X), WIDE) else X.T @ X) / len(X) for X in parts)
-        smooth = np.array([0.5 * largest_eigenvalue(g) for g in grams]) + self.l2
+        smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
         per_sample = self.sample_smoothness()
         convex = np.full(self.n, convexity_of_ridge(self))
         return smooth, convex, np.maximum.reduceat(per_sample, self.ptr[:-1]) + self.l2

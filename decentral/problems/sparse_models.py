@@ -10,8 +10,8 @@ import numpy as np
 from decentral.data.sparse import canonical, is_sparse
 from decentral.errors import ConfigError
 from decentral.problems.base import samples_of, sizes_of
-from decentral.problems.intercept import convexity_of_ridge, penalized
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic, NonconvexLogistic
+from decentral.problems.penalty import convexity_of_ridge, penalized
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_rows import SparseRows
 from decentral.state import Agents, Array

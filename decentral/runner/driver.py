@@ -10,6 +10,7 @@ A rank that fails alone prints its error, notes it in run.json and aborts the jo
 
 from __future__ import annotations
 
+import dataclasses
 import signal
 import sys
 from contextlib import ExitStack, suppress
@@ -359,7 +360,7 @@ class Driver:
             copies.move_results()
         if is_replaced and outdated:
             ranks.share(lambda: move_outdated(e, self.lock, outdated))
-        self.reading = reading
+        self.reading = dataclasses.replace(reading, coordinates=loaded.setup.coordinates)
         if start is not None:
             self.restart, self.history = start.restart, start.attempts
         elif self.request.resume and not self.request.force:

@@ -15,7 +15,7 @@ from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood
 from decentral.problems import can_free_intercept
-from decentral.problems.intercept import intercepts_of
+from decentral.problems.penalty import intercepts_of
 from decentral.state import Array
 
 VISIBLE = 0.05

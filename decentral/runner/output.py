@@ -205,7 +205,7 @@ class Output:
         if stored is not None and not best.is_better(best.value, stored):
             return
         x, statistics = np.split(model.astype(self.setup.hood.dtype, copy=False), [self.setup.problem.d], axis=1)
-        arrays = {"x": x}
+        arrays = {"x": self._in_original_coordinates(x)}
         if statistics.size:
             arrays["statistics"] = statistics
         arrays |= {"metric": np.array(best.metric), "round": np.array(best.round), "value": np.array(best.value)}
@@ -213,6 +213,13 @@ class Output:
             self.recorder.best(arrays)
         else:
             self.copies.keep_best(arrays)
+
+    def _in_original_coordinates(self, models: Array) -> Array:
+        """Undo problem.precondition, so that stored models mean the same with and without it."""
+        coordinates = self.setup.coordinates
+        if coordinates is None:
+            return models
+        return np.concatenate([coordinates.to_original(row[None]) for row in self.setup.hood.take(models)])
 
     def _stored_best_value(self) -> float | None:
         if self.recorder is None:
@@ -278,6 +285,7 @@ class Output:
                 lost=self.start.lost if self.start else [], attempts=self.attempts[:-1],
                 first_reader=setup.data is not None and setup.data.first_reader,
                 reader=setup.data.dataset.parameters.get("reader", "") if setup.data else "",
+                coordinates=setup.coordinates.arrays() if setup.coordinates else {},
                 restart=self.attempts[-1].restart, **traffic._asdict(), **facts,
             )  # fmt: skip
             errors = [(rank, why) for rank, (_, why) in enumerate(reports) if why]
@@ -362,7 +370,14 @@ class Output:
         if x is not None and (keeps_only_mean or not self.copies.disks.is_shared):
             with self.overhead.counting("storage"):
                 mean = self.metrics.shared.final_mean(x, ending.round)
+            mean = self._in_original_coordinates(mean)
         self.metrics.shared.forget_mean()
+        model_norm = None
+        if x is not None and status == "target":
+            with self.overhead.counting("storage"):
+                model_norm = final.norm_of_mean(x, hood)
+        if x is not None:
+            x = self._in_original_coordinates(x)
         models: Array | npz.Stream | None
         statistics: Array | npz.Stream | None
         if mean is not None and keeps_only_mean:
@@ -371,10 +386,6 @@ class Output:
         else:
             models = self._gathered(x)
             statistics = self._gathered(self.statistics)
-        model_norm = None
-        if x is not None and status == "target":
-            with self.overhead.counting("storage"):
-                model_norm = final.norm_of_mean(x, hood)
         if x is not None and status in DONE:
             self.warnings += self._warn_of_other_mean(x)
             with self.overhead.counting("storage"):

@@ -100,6 +100,7 @@ class Checkpoint(Struct, eq=False):
         vectors: The number of vectors exchanged with each neighbor.
         scale, errors, misses: The values of `runner.course.Course`.
         approach, gradient_bound: What `runner.target_checks.TargetChecks` has stored.
+        coordinates: With problem.precondition, the fields of the `Coordinates` in which the state is given.
         rows: The last rows of the trace, if a target ended the run a few rounds before this state.
         origin: The digest that the function `origin` returns.
         version: The version of decentral that wrote the checkpoint.
@@ -172,6 +173,7 @@ class Checkpoint(Struct, eq=False):
     misses: list[tuple[int, float, float]] = field(default_factory=list)
     approach: dict[str, Any] = field(default_factory=dict)
     gradient_bound: Array | None = None
+    coordinates: Mapping[str, Array] = field(default_factory=dict)
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -184,6 +186,7 @@ class Checkpoint(Struct, eq=False):
         arrays = {"facts": np.array(json.dumps(facts)), **{name: getattr(self, name) for name in OF_AGENTS}}
         if self.gradient_bound is not None:
             arrays["gradient_bound"] = self.gradient_bound
+        arrays |= {f"coordinates.{name}": array for name, array in self.coordinates.items()}
         arrays |= {f"best.{name}": array for name, array in (best or {}).items()}
         save_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
 
@@ -208,7 +211,7 @@ class Checkpoint(Struct, eq=False):
         best = {}
         if self.kinds:
             with opened(self.path) as file:
-                best = {name.removeprefix("best."): file[name] for name in file if name.startswith("best.")}
+                best = _named(file, "best.")
         return best or read_arrays(self.folder / BEST)
 
     def read(self, name: str, numbers: Array, spare: Array | None, device: Device | None = None) -> Array:
@@ -271,6 +274,7 @@ class Checkpoint(Struct, eq=False):
             found = cls(**facts, **{name: file[name] for name in OF_AGENTS if name in file}, path=path)
             if "gradient_bound" in file:
                 found.gradient_bound = file["gradient_bound"]
+            found.coordinates = _named(file, "coordinates.")
             counts = {"arcs": found.degrees, "samples": found.sizes}
             files, each = [file, *parts], np.ones_like(found.ranks)
             found.arrays = {
@@ -291,6 +295,11 @@ FACTS = (
     "misses", "approach",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
+
+
+def _named(file: Any, prefix: str) -> dict[str, Array]:
+    """Return the arrays of an open .npz whose names have this prefix, without it."""
+    return {name.removeprefix(prefix): file[name] for name in file if name.startswith(prefix)}
 
 
 def opened(path: Path | io.BytesIO) -> Any:

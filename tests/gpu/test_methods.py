@@ -34,6 +34,14 @@ def test_a_free_intercept(problem, tmp_path):
     check_against_cpu(table, tmp_path)
 
 
+@pytest.mark.parametrize("name", ["logistic", "softmax", "least-squares"])
+@pytest.mark.parametrize("estimator", ["full", "saga"])
+def test_preconditioning(name, estimator, tmp_path):
+    table = job("lt-admm-cc", "identity", estimator=estimator) | {"problem": {"name": name, "precondition": True}}
+    table["data"]["intercept"] = "free"
+    check_against_cpu(table, tmp_path)
+
+
 def test_the_warning_about_a_penalized_intercept(tmp_path):
     data = {"name": "diabetes", "scale": "standard", "intercept": True}
     table = job("lt-admm-cc", "identity", step_size=0.05) | {"problem": "least-squares", "data": data}

@@ -146,7 +146,7 @@ EDITS = {
         {"algorithm.estimator": {"name": "saga", "sampling": "smoothness"}},
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],
-    "problem": [{"problem.l1": 0.01}],
+    "problem": [{"problem.l1": 0.01}, {"problem.precondition": True}],
     "data": [{"data.weighting": "samples"}, {"data.intercept": "free"}],
 }
 """For each key with a role, edits that set it. The first differs from every job. None removes a key."""

@@ -1,6 +1,7 @@
-"""The free intercept, which ``data.intercept = "free"`` selects: no penalty applies to the weights of the last feature.
+"""How the penalty of a linear model differs between its features.
 
-A linear model with p features has one row of p weights for each output, so its intercepts are every p-th entry.
+A model with p features has one row of p weights for each output. With ``data.intercept = "free"``, no penalty applies
+to the weights of the last feature. With ``problem.precondition``, each feature has its own l2.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ def intercepts_of(problem: Any) -> slice:
 
 
 def penalized(problem: Any, x: Array) -> Array:
-    """Return the models x (..., d) as the regularizer sees them, which is with zeros in place of free intercepts."""
+    """Return the models x (..., d) with zeros in place of free intercepts."""
     if not problem.has_free_intercept:
         return x
     x = x.copy()
@@ -27,8 +28,20 @@ def penalized(problem: Any, x: Array) -> Array:
     return x
 
 
+def ridge_gradient(problem: Any, x: Array) -> Array:
+    """Return the gradient of the l2 penalty at the models x (..., d)."""
+    if problem.l2_by_feature is None:
+        gradient: Array = problem.l2 * penalized(problem, x)
+        return gradient
+    by_output = x.reshape(*x.shape[:-1], -1, len(problem.l2_by_feature))
+    gradient = (problem.l2_by_feature * by_output).reshape(x.shape)
+    return gradient.astype(x.dtype, copy=False)
+
+
 def convexity_of_ridge(problem: Any) -> float:
-    """Return the strong convexity that `l2` guarantees. It adds no curvature along a free intercept."""
+    """Return the strong convexity that the penalty guarantees. It adds no curvature along a free intercept."""
+    if problem.l2_by_feature is not None:
+        return float(problem.l2_by_feature.min())
     if problem.has_free_intercept:
         return 0.0
     return float(problem.l2)

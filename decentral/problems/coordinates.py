@@ -1,0 +1,123 @@
+"""The coordinates in which ``problem.precondition`` solves a linear or softmax model. They are our addition to the methods.
+
+With the center m and the basis T, a sample a and the weights w of an output become
+
+    z = Tᵀ(a − m),    w = T v,    and the intercept also takes up −m·w                             (1)
+
+so every prediction stays the same. H = c E[(a − m)(a − m)ᵀ] + P bounds the Hessian, where c bounds the curvature of the
+loss and P is the Hessian of the penalty. T is chosen such that
+
+    Tᵀ H T = I,    Tᵀ P T is diagonal                                                              (2)
+
+The objective is therefore unchanged if each coordinate gets its own l2, the diagonal of TᵀPT. Only a free intercept
+allows m ≠ 0. With many features, T is diagonal, and only the diagonal of TᵀHT is 1.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+
+import numpy as np
+
+from decentral.state import Array
+
+MOST_ROTATED = 512
+"""More features are only centered and scaled, because a rotation costs their square in bytes and for each sample."""
+FLAT = 1e-12
+"""An eigenvalue of the standardized H below this is a rounding error: the columns are collinear in its direction."""
+
+
+@dataclass(frozen=True, eq=False)
+class Coordinates:
+    """The change (1) for p features.
+
+    A direction in which the columns are collinear gets a zero column of T. The model then has no part along it.
+
+    Attributes:
+        center: m, shape (p,). Its last entry is 0.
+        basis: T, shape (p, p), or its diagonal, shape (p,).
+        inverse: The inverse of T on the directions that T keeps, in the same shape.
+        l2: The l2 of each new coordinate, shape (p,).
+    """
+
+    center: Array
+    basis: Array
+    inverse: Array
+    l2: Array
+
+    @classmethod
+    def of(cls, center: Array, hessian: Array, penalty: Array) -> Coordinates:
+        """Return the coordinates for m, for the Hessian bound of the loss (p, p) or its diagonal, and the diagonal of P."""
+        if hessian.ndim == 1:
+            size = np.sqrt(hessian + penalty)
+            basis = np.divide(1.0, size, out=np.zeros_like(size), where=size > 0)
+            return cls(center, basis, size, np.where(size > 0, penalty * basis**2, 1.0))
+        whitening, inverse = _whitening(hessian + np.diag(penalty))
+        l2, rotation = np.linalg.eigh(whitening.T * penalty @ whitening)
+        flat = len(center) - len(l2)
+        return cls(
+            center=center,
+            basis=np.pad(whitening @ rotation, ((0, 0), (0, flat))),
+            inverse=np.pad(rotation.T @ inverse, ((0, flat), (0, 0))),
+            l2=np.append(l2.clip(min=0.0), np.ones(flat)),  # The penalty keeps an unused coordinate at zero.
+        )
+
+    @property
+    def is_rotated(self) -> bool:
+        return self.basis.ndim == 2
+
+    @property
+    def directions(self) -> int:
+        """The number of directions that T keeps."""
+        return int(np.atleast_2d(self.basis).any(axis=0).sum())
+
+    def arrays(self) -> Mapping[str, Array]:
+        """Return the fields by name, to store or send them."""
+        return {field.name: getattr(self, field.name) for field in fields(self)}
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Coordinates):
+            return NotImplemented
+        return all(map(np.array_equal, self.arrays().values(), other.arrays().values()))
+
+    def samples(self, X: Array) -> Array:
+        """Return the samples (S, p) in the new coordinates, in float64."""
+        return _times(X - self.center, self.basis)
+
+    def to_original(self, models: Array) -> Array:
+        """Return the weights w of models (K, d) that are given in the new coordinates. The type stays."""
+        weights = _times(models.reshape(-1, len(self.center)), self.basis.T)
+        weights[:, -1] -= weights @ self.center
+        return weights.reshape(models.shape).astype(models.dtype, copy=False)
+
+    def from_original(self, models: Array) -> Array:
+        """Return models (K, d) with the weights w in the new coordinates, in float64."""
+        weights = models.reshape(-1, len(self.center)).astype(np.float64)
+        weights[:, -1] += weights @ self.center
+        return _times(weights, self.inverse.T).reshape(models.shape)
+
+
+def _times(rows: Array, matrix: Array) -> Array:
+    """Multiply by a matrix, or by the diagonal matrix with these entries."""
+    if matrix.ndim == 1:
+        return rows * matrix
+    return rows @ matrix
+
+
+def _whitening(hessian: Array) -> tuple[Array, Array]:
+    """Return W (p, r) with WᵀHW = I, where r is the rank of H, and its left inverse (r, p).
+
+    H is standardized first. Otherwise a column in millions would leave no correct digit in the small eigenvalues.
+    """
+    size = np.sqrt(np.diag(hessian))
+    size[size == 0] = 1.0
+    values, vectors = np.linalg.eigh(hessian / np.outer(size, size))
+    is_flat = values < FLAT
+    lengths = np.sqrt(values[~is_flat])
+    whitening = vectors[:, ~is_flat] / lengths / size[:, None]
+    inverse = (vectors[:, ~is_flat] * lengths * size[:, None]).T
+    if is_flat.any():  # Among the weights with equal predictions, the penalty prefers those with no part along these.
+        flat = vectors[:, is_flat] / size[:, None]
+        whitening -= flat @ np.linalg.lstsq(flat, whitening, rcond=None)[0]
+    return whitening, inverse
