@@ -97,6 +97,7 @@ nav:
       - Methods: [All methods: methods/index.md] # docs/hooks.py adds the others
       - Python API:
           - All names: python-api.md
+          - Estimators for tables: api/linear_model.md
           - Running experiments: api/running.md
           - Running the rounds: api/rounds.md
           - Studies and reports: api/studies.md

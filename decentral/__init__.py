@@ -39,10 +39,10 @@ _MODULES = {
     "study.tuning": ("tune",),
     "testing": ("check_algorithm", "check_compressor", "check_problem", "check_properties"),
 }
-_PACKAGES = ("algorithms", "compressors", "data", "estimators", "problems", "report", "torch")
+_PACKAGES = ("algorithms", "compressors", "data", "estimators", "linear_model", "problems", "report", "torch")
 
 if TYPE_CHECKING:
-    from decentral import algorithms, compressors, data, estimators, problems, report, torch  # noqa: F401
+    from decentral import algorithms, compressors, data, estimators, linear_model, problems, report, torch  # noqa: F401
     from decentral.cli.studies import run_study
     from decentral.errors import DecentralError
     from decentral.experiment import Experiment, load, parse

@@ -65,6 +65,10 @@ class DataError(DecentralError):
     """A data set that cannot be fetched, read or split."""
 
 
+class EstimatorError(DecentralError, ValueError, TypeError):
+    """Parameters or data that an estimator of `decentral.linear_model` cannot use. scikit-learn raises the other two classes."""
+
+
 class UnreachableError(DataError):
     """A download failed because the source is unreachable."""
 

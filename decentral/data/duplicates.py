@@ -8,6 +8,7 @@ from typing import NamedTuple
 from decentral.errors import listed
 
 MOST_GROUPS = 5
+SAME_DATA = "have the same data"
 
 
 class Site(NamedTuple):
@@ -25,7 +26,7 @@ def warnings(sites: Iterable[Site], evidence: str) -> list[str]:
         if site.digest:
             groups.setdefault(site.digest, []).append(f"{site.agent} on {site.host}")
     found = [
-        f"agents {listed(group)} have the same data, judging by {evidence}. "
+        f"agents {listed(group)} {SAME_DATA}, judging by {evidence}. "
         "If each should have its own, check their files and the hosts on which they run"
         for group in groups.values()
         if len(group) > 1

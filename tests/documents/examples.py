@@ -49,7 +49,7 @@ FENCE = re.compile(
     r"(?ms)^ *(?:<!-- (?:not run: (?P<reason>[^\n]+)|file: (?P<file>\S+)) -->\s*)?"
     r"^(?P<indent> *)```(?P<language>\w*)\n(?P<code>.*?)^(?P=indent)```$"
 )
-INSTALL = re.compile(r'pip install "decentral\[(?P<extras>[\w,]+)\] @ git\+URL"\n')
+INSTALL = re.compile(r'pip install "decentral\[(?P<extras>[\w,]+)\] @ git\+URL"(?P<others>( [\w-]+)*)\n')
 NUMBER = r"-?\d+(?:,\d{3})*(?:\.\d+)?(?:e[-+]?\d+)?"
 TOLERANCE = 0.1
 ACCURACY_TOLERANCE = 0.02
@@ -279,7 +279,7 @@ class Tutorial:
         if self.environment is None:
             install = INSTALL.fullmatch(block.code)
             assert install, "A tutorial begins with its pip command."
-            self.environment = environment_with(install["extras"].split(","))
+            self.environment = environment_with(install["extras"].split(","), install["others"].split())
         elif not block.run:
             Page(self.path).check(block)
         elif block.language == "python":

@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from importlib import metadata
 from pathlib import Path
 
@@ -31,9 +32,9 @@ def declared_requirements(extras: list[str]) -> list[str]:
     return requirements
 
 
-def installed_distributions(extras: list[str]) -> set[str]:
-    """Return the names of the distributions that these extras require, directly or not."""
-    pending = [Requirement(line) for line in declared_requirements(extras)]
+def installed_distributions(extras: list[str], others: Sequence[str] = ()) -> set[str]:
+    """Return the names of the distributions that these extras and other packages require, directly or not."""
+    pending = [Requirement(line) for line in [*declared_requirements(extras), *others]]
     visited: set[Requirement] = set()
     while pending:
         requirement = pending.pop()
@@ -52,9 +53,9 @@ def installed_distributions(extras: list[str]) -> set[str]:
     return {"decentral"} | {canonicalize_name(requirement.name) for requirement in visited}
 
 
-def environment_with(extras: list[str]) -> dict[str, str]:
+def environment_with(extras: list[str], others: Sequence[str] = ()) -> dict[str, str]:
     """Return environment variables that hide all other modules from a process and its children."""
-    installed = installed_distributions(extras)
+    installed = installed_distributions(extras, others)
     hidden = []
     for module, distributions in metadata.packages_distributions().items():
         if installed.isdisjoint(canonicalize_name(name) for name in distributions):

@@ -1,0 +1,144 @@
+"""Logistic and softmax regression with the interface of scikit-learn."""
+
+from __future__ import annotations
+
+from numbers import Real
+from typing import Any, Self
+
+import numpy as np
+
+from decentral.errors import EstimatorError
+from decentral.linear_model import pooling, samples
+from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.scikit_learn import ClassifierMixin
+from decentral.state import Array
+
+
+class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc]
+    """Logistic regression with an l2 penalty on the rows of all ranks, multinomial for more than two classes.
+
+    It minimizes the objective of scikit-learn's class of this name, C Σ loss + ‖coef‖²/2, where the sum runs over the
+    rows of all ranks. Under MPI, all of `ranks` call `fit` with their own rows, and each gets the same model. The other
+    methods do not communicate. In a single process, the rows are divided among the agents of `graph`.
+
+    Args:
+        C: The inverse of the penalty's strength. `numpy.inf` gives no penalty.
+        fit_intercept: Whether to fit an intercept, which is not penalized.
+        tol: The gradient norm of the mean loss at which the fit stops. For dense data it is measured in preconditioned
+            coordinates, so it does not depend on the units of the columns.
+        max_iter: The largest number of rounds. A fit that ends before it reaches `tol` gives a `ConvergenceWarning`.
+        standardize: Whether the penalty applies to columns with mean 0 and variance 1 on the rows of all ranks.
+            Use it in place of a `StandardScaler`, which would scale each rank by its own rows.
+            `coef_` is in the units of the original columns in either case.
+        graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
+            agents in a single process.
+        algorithm: The name of a method, or its table. The gradient estimator is SAGA unless the table names another.
+        compressor: The compressor of the messages.
+        ranks: An mpi4py communicator whose ranks fit the model. By default, all ranks that the launcher started.
+
+    Attributes:
+        classes_: The labels that occur on any rank, sorted.
+        coef_: The coefficients, of shape (1, features) for two classes, and otherwise (classes, features).
+            A text or category column of a frame has a feature for each of its values.
+        coef_names_: The name of each feature, such as "age" or "ward=east".
+        intercept_: The intercept of each row of `coef_`.
+        n_iter_: The number of rounds, in an array of shape (1,).
+        n_features_in_: The number of columns of X.
+        feature_names_in_: Their names, if X was a frame.
+
+    Examples:
+        >>> import pandas as pd
+        >>> from decentral.linear_model import LogisticRegression
+        >>> X = pd.DataFrame({"income": [21e3, 34e3, 48e3, 52e3, 67e3, 90e3], "ward": ["east", "west"] * 3})
+        >>> model = LogisticRegression().fit(X, ["no", "no", "yes", "no", "yes", "yes"])
+        >>> model.coef_names_.tolist(), model.predict(X[-1:]).tolist()
+        (['income', 'ward=east', 'ward=west'], ['yes'])
+    """
+
+    classes_: Array
+
+    def __init__(
+        self,
+        *,
+        C: float = 1.0,
+        fit_intercept: bool = True,
+        tol: float = TOLERANCE,
+        max_iter: int = MAX_ROUNDS,
+        standardize: bool = False,
+        graph: Any = "ring",
+        algorithm: str | dict[str, Any] = "lt-admm-cc",
+        compressor: str | dict[str, Any] = COMPRESSOR,
+        ranks: Any = None,
+    ):
+        self.C = C
+        self.fit_intercept = fit_intercept
+        self.tol = tol
+        self.max_iter = max_iter
+        self.standardize = standardize
+        self.graph = graph
+        self.algorithm = algorithm
+        self.compressor = compressor
+        self.ranks = ranks
+
+    def fit(self, X: Any, y: Any) -> Self:
+        """Fit the model to the rows of all ranks. Under MPI, all of `ranks` must call this.
+
+        Args:
+            X: This rank's rows: an array, a SciPy sparse matrix, or a pandas frame, which may have text and categories.
+            y: Their labels. A rank may lack some classes.
+
+        Raises:
+            ValueError: If the parameters or the data of any rank cannot be used, or the ranks differ in their
+                parameters or columns. All ranks raise the same error.
+        """
+        with self._fitting() as ranks:
+            if not isinstance(self.C, Real) or not self.C > 0:
+                raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
+            share, targets = self._share(X, y, ranks)
+            labels = ranks.together(lambda: samples.labels(targets))
+            classes = pooling.classes_of(labels, ranks)
+            problem = "softmax"
+            if len(classes) == 2:
+                problem = "logistic"
+            solution = self._solve(share, np.searchsorted(classes, labels), problem, 1 / float(self.C), ranks)
+        self.classes_ = classes
+        self.coef_ = solution.coef
+        self.intercept_ = np.asarray(solution.intercept)
+        if len(classes) > 2:  # A common shift of all classes changes no probability, and the optimum has none.
+            self.coef_ = self.coef_ - self.coef_.mean(axis=0)
+            self.intercept_ = self.intercept_ - self.intercept_.mean()
+        return self
+
+    def decision_function(self, X: Any) -> Array:
+        """Return the score of each class, shape (rows, classes), or for two classes the log-odds of the second, shape (rows,)."""
+        scores = self._scores(X)
+        if len(self.classes_) == 2:
+            return scores[:, 0]
+        return scores
+
+    def predict(self, X: Any) -> Array:
+        """Return the most probable class of each row."""
+        most_probable = self._logits(X).argmax(axis=1)
+        labels: Array = self.classes_[most_probable]
+        return labels
+
+    def predict_proba(self, X: Any) -> Array:
+        """Return the probabilities, shape (rows, classes), with the columns in the order of `classes_`."""
+        return np.exp(self.predict_log_proba(X))
+
+    def predict_log_proba(self, X: Any) -> Array:
+        """Return the logarithms of the probabilities."""
+        logits = self._logits(X)
+        logarithms: Array = logits - np.logaddexp.reduce(logits, axis=1, keepdims=True)
+        return logarithms
+
+    def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
+        """Return the accuracy on these rows of this rank."""
+        predicted = self.predict(X)
+        return float(np.average(predicted == samples.targets(y, len(predicted)), weights=sample_weight))
+
+    def _logits(self, X: Any) -> Array:
+        scores = self._scores(X)
+        if len(self.classes_) == 2:
+            return np.column_stack((np.zeros(len(scores)), scores))
+        return scores

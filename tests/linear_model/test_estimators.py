@@ -1,0 +1,126 @@
+"""The estimators in one process. scikit-learn on the same rows is the oracle."""
+
+import os
+import pickle
+import subprocess
+import sys
+import tempfile
+
+import networkx as nx
+import numpy as np
+import pandas as pd
+import pytest
+from scipy import sparse
+from sklearn import linear_model as peer
+from sklearn.exceptions import ConvergenceWarning
+from sklearn.preprocessing import StandardScaler
+from sklearn.utils import estimator_checks
+
+from decentral.linear_model import LogisticRegression, Ridge
+from tests.support.raw_tables import assert_same_model, drawn_case, encoded, patients
+
+FRAME, LABELS = patients(300)
+X = encoded(FRAME).to_numpy()
+
+
+@pytest.mark.filterwarnings("ignore::sklearn.exceptions.SkipTestWarning")
+@pytest.mark.parametrize("estimator", [LogisticRegression, Ridge])
+def test_the_checks_of_scikit_learn(estimator):
+    estimator_checks.check_estimator(estimator())
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_drawn_tables_in_their_own_units(seed):
+    ours, theirs, frame, y = drawn_case(seed)
+    assert_same_model(ours.fit(frame, y), theirs, frame)
+    assert ours.n_iter_[0] < 1500
+
+
+def test_a_fit_prints_nothing_and_leaves_no_file(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    LogisticRegression().fit(FRAME, LABELS)
+    assert capfd.readouterr() == ("", "")
+    assert not os.listdir(tmp_path)
+
+
+def test_a_frame_with_text_and_categories():
+    frame = FRAME.rename(columns={"age": "agent", "income": "label"})
+    model = pickle.loads(pickle.dumps(LogisticRegression().fit(frame, LABELS)))
+    assert list(model.coef_names_) == list(encoded(frame).columns)
+    assert list(model.feature_names_in_) == list(frame.columns)
+    theirs = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(encoded(frame), LABELS)
+    assert_same_model(model, theirs, frame)
+    assert np.array_equal(model.predict_proba(frame.iloc[:, ::-1]), model.predict_proba(frame))
+    with pytest.raises(ValueError, match='column "ward": "north" is not one of'):
+        model.predict(frame.assign(ward="north"))
+    with pytest.raises(ValueError, match="lacks the columns ward"):
+        model.predict(frame.drop(columns="ward"))
+
+
+def test_standardize_is_a_pipeline_with_a_scaler():
+    scaled = StandardScaler().fit_transform(X)
+    theirs = peer.LogisticRegression(C=0.01, tol=1e-12).fit(scaled, LABELS)
+    model = LogisticRegression(C=0.01, standardize=True).fit(X, LABELS)
+    np.testing.assert_allclose(model.coef_ * X.std(axis=0), theirs.coef_, atol=1e-6)
+    np.testing.assert_allclose(model.predict_proba(X), theirs.predict_proba(scaled), atol=1e-6)
+
+
+@pytest.mark.parametrize("columns", [20, 700])
+def test_sparse_samples(columns):
+    features = sparse.random(400, columns, density=0.05, format="coo", random_state=0)
+    y = features @ np.arange(columns) + 1000
+    theirs = peer.Ridge(alpha=2, solver="svd").fit(features.toarray(), y)
+    model = Ridge(alpha=2).fit(features, y)
+    np.testing.assert_allclose(model.predict(features), theirs.predict(features), atol=1e-4 * y.std())
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"graph": nx.lollipop_graph(3, 2)},
+        {"graph": "star:7", "compressor": "top-k:3"},
+        {"algorithm": "nids"},
+        {"algorithm": {"name": "lead", "estimator": "full"}},
+    ],
+    ids=lambda keys: "-".join(keys),
+)
+def test_other_graphs_methods_and_compressors(keys):
+    theirs = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(encoded(FRAME), LABELS)
+    assert_same_model(LogisticRegression(**keys).fit(FRAME, LABELS), theirs, FRAME)
+
+
+def test_max_iter_and_tol_count_rounds():
+    with pytest.warns(ConvergenceWarning, match="after 3 rounds.*Increase max_iter"):
+        assert LogisticRegression(max_iter=3).fit(X, LABELS).n_iter_.tolist() == [3]
+    rough, fine = (LogisticRegression(tol=tol).fit(X, LABELS).n_iter_[0] for tol in (1e-2, 1e-9))
+    assert rough < fine / 2
+
+
+@pytest.mark.parametrize(
+    ("keys", "frame", "message"),
+    [
+        ({"C": 0}, FRAME, "C = 0: give a positive number"),
+        ({"max_iter": 1.5}, FRAME, "max_iter = 1.5"),
+        ({"graph": "rnig"}, FRAME, "ring"),
+        ({"algorithm": "nids", "compressor": "top-k:3"}, FRAME, "compress"),
+        ({"standardize": True, "fit_intercept": False}, FRAME, "needs fit_intercept"),
+        ({}, FRAME.assign(ward=FRAME.ward.where(FRAME.index != 5)), '"ward" of X contains NaN'),
+        ({}, FRAME.assign(day=pd.Timestamp(0)), '"day" of X has times'),
+        ({}, FRAME.assign(name=[f"p{i}" for i in FRAME.index]), r"X.drop\(columns"),
+    ],
+)
+def test_bad_input_is_a_value_error(keys, frame, message):
+    with pytest.raises(ValueError, match=message):
+        LogisticRegression(**keys).fit(frame, LABELS)
+
+
+def test_scikit_learn_is_optional():
+    script = (
+        "import sys; sys.modules['sklearn'] = sys.modules['pandas'] = None\n"
+        "from decentral.linear_model import Ridge\n"
+        "model = Ridge().set_params(alpha=0).fit([[1], [2], [3], [5]], [3, 5, 7, 11])\n"
+        "print(model.predict([[10]]).round(3), round(model.score([[0], [1]], [1, 3]), 3))"
+    )
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
+    assert (result.stdout, result.stderr) == ("[21.] 1.0\n", "")

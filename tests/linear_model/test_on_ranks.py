@@ -1,0 +1,105 @@
+"""Each rank fits its own rows, and gets the model of scikit-learn on all rows."""
+
+import numpy as np
+import pytest
+from scipy import sparse
+from sklearn import linear_model as peer
+from sklearn.base import clone
+from sklearn.model_selection import GridSearchCV, KFold
+
+from decentral.errors import RunWarning
+from decentral.linear_model import LogisticRegression, Ridge
+from decentral.linear_model.pooling import SAME_CHOICE
+from tests.support.raw_tables import assert_same_model, drawn_case, encoded, patients
+
+pytestmark = pytest.mark.mpi
+FRAME, LABELS = patients(400)
+
+
+@pytest.fixture
+def world():
+    from mpi4py import MPI
+
+    return MPI.COMM_WORLD
+
+
+def own_rows(key, comm):
+    """Unequally many rows, sorted by the key."""
+    ends = (len(key) * (np.arange(comm.size + 1) / comm.size) ** 1.5).astype(int)
+    return np.argsort(key, kind="stable")[ends[comm.rank] : ends[comm.rank + 1]]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_drawn_tables_sorted_by_label(world, seed):
+    ours, theirs, frame, y = drawn_case(seed)
+    rows = own_rows(y, world)
+    ours.fit(frame.iloc[rows], y[rows])
+    assert len(set(world.allgather(ours.coef_.tobytes()))) == 1
+    assert_same_model(ours, theirs, frame)
+
+
+def test_ranks_may_lack_values_and_order_their_columns_differently(world):
+    rows = own_rows(FRAME.ward.to_numpy(), world)
+    own = FRAME.iloc[rows, np.roll(np.arange(FRAME.shape[1]), world.rank)]
+    theirs = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(encoded(FRAME), LABELS)
+    assert_same_model(LogisticRegression().fit(own, LABELS[rows]), theirs, FRAME)
+
+
+def test_sparse_samples(world):
+    X = sparse.random(300, 600, density=0.05, format="csr", random_state=0)
+    y = X @ np.arange(600)
+    rows = own_rows(y, world)
+    right = peer.Ridge(solver="svd").fit(X.toarray(), y).predict(X)
+    np.testing.assert_allclose(Ridge().fit(X[rows], y[rows]).predict(X), right, atol=1e-4 * y.std())
+
+
+def test_groups_of_ranks_fit_their_own_models(world):
+    group = world.Split(world.rank % 2)
+    rows = own_rows(FRAME.age.to_numpy(), group)
+    y = FRAME.age.to_numpy() * (1 + world.rank % 2)
+    model = clone(Ridge(ranks=group)).fit(FRAME.iloc[rows], y[rows])
+    group.Free()
+    assert_same_model(model, peer.Ridge(solver="svd").fit(encoded(FRAME), y), FRAME)
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"C": 2}, "C is 1 on rank 0 and 2 on rank 1"),
+        ({"graph": "path"}, 'graph is "ring" on rank 0 and "path" on rank 1'),
+        ({"X": FRAME.drop(columns="age")}, "only one of ranks 0 and 1 has the columns age"),
+        ({"X": FRAME.assign(age=np.nan)}, 'rank 1: the column "age" of X contains NaN'),
+        ({"X": FRAME.assign(age="old")}, "age"),
+        ({"X": FRAME[:0], "y": LABELS[:0]}, "rank 1: X has 0 sample"),
+        ({"X": None}, "rank 1: X"),
+        ({"y": LABELS[1:]}, "rank 1: y has the shape"),
+        ({"y": LABELS == "yes"}, "text on some ranks"),
+    ],
+    ids=lambda value: str(value)[:12],
+)
+def test_a_fault_of_one_rank_is_the_same_error_on_all(world, change, message):
+    keys = {"X": FRAME, "y": LABELS}
+    if world.rank == 1:
+        keys |= change
+    X, y = keys.pop("X"), keys.pop("y")
+    with pytest.raises(ValueError, match=message) as raised:
+        LogisticRegression(**keys).fit(X, y)
+    assert len(set(world.allgather(str(raised.value)))) == 1
+
+
+def test_the_same_rows_on_all_ranks_give_a_warning():
+    with pytest.warns(RunWarning, match="have the same data"):
+        LogisticRegression().fit(FRAME, LABELS)
+
+
+def test_a_grid_search_must_choose_on_all_ranks_together(world):
+    from mpi4py import MPI
+
+    X, y = FRAME[world.rank :: world.size], LABELS[world.rank :: world.size]
+    search = GridSearchCV(LogisticRegression(), {"C": [1e-9, 1.0]}, cv=KFold(2), refit=lambda _: world.rank % 2)
+    with pytest.raises(ValueError, match="all ranks must fit the same model") as raised:
+        search.fit(X, y)
+    advice = str(raised.value).partition("refit=")[2]
+    assert advice in SAME_CHOICE
+    search.set_params(refit=eval(advice, {"MPI": MPI, "y": y})).fit(X, y)
+    assert search.best_params_ == {"C": 1.0}
