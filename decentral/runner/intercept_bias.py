@@ -1,8 +1,8 @@
-"""The warning that the penalty on the intercept of a linear model biases its predictions.
+"""The warning that a linear model's predictions are biased, because its intercept is penalized or absent.
 
-At the optimum, the derivative of the objective in the intercept is zero. The mean residual is therefore minus the
-derivative of the penalty, and is known without a pass over the features. For a classifier, the residual of a class is
-its predicted probability minus its indicator.
+At the optimum, the derivative of the objective in a penalized intercept is zero. The mean residual is therefore minus
+the derivative of the penalty, and is known without a pass over the features. For a classifier, the residual of a class
+is its predicted probability minus its indicator.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood
 from decentral.problems import can_free_intercept
+from decentral.problems.base import softmax
 from decentral.problems.penalty import intercepts_of
+from decentral.problems.pooled import weights_of
 from decentral.state import Array
 
 VISIBLE = 0.05
@@ -23,25 +25,62 @@ VISIBLE = 0.05
 
 
 def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
-    """Return a warning if the penalty visibly biases the mean of the final models x (n, d). COLLECTIVE."""
+    """Return a warning if the mean of the final models x (n, d) is visibly biased. COLLECTIVE."""
     problem: Any = setup.problem
     hood = setup.hood
-    if experiment.data.get("intercept") is not True or not can_free_intercept(type(problem)):
+    if not can_free_intercept(type(problem)):
         return []
-    own = hood.take(x[:, intercepts_of(problem)])
-    intercepts = hood.sum(own.sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
-    slopes = np.zeros_like(intercepts) + problem.regularizer(intercepts)
-    if problem.nonsmooth_term is not None:
-        slopes += problem.nonsmooth_term.l1 * np.sign(intercepts)
+    intercept = experiment.data.get("intercept", False)
+    if intercept is True:
+        residuals = _penalty_slopes(problem, hood, x)
+        cause = "the penalty also shrinks the intercept"
+        remedy = 'data.intercept = "free" exempts it from the penalty'
+    elif not intercept and experiment.data.get("scale") == "standard":
+        residuals = _mean_residuals(problem, hood, x)
+        cause = 'the model has no intercept, and data.scale = "standard" centers all columns, even a column of ones'
+        remedy = 'set data.intercept = "free"'
+    else:
+        return []
 
-    is_visible = np.abs(slopes) > VISIBLE * _label_deviations(problem, hood)
+    is_visible = np.abs(residuals) > VISIBLE * _label_deviations(problem, hood)
     if not is_visible.any():
         return []
-    bias = np.abs(slopes[is_visible]).max()
+    bias = np.abs(residuals[is_visible]).max()
     effect = f"the mean prediction is about {bias:.2g} off the mean label"
     if problem.classes:
         effect = f"the mean predicted probability of a class is about {bias:.2g} off its share of the samples"
-    return [f'the penalty also shrinks the intercept, so {effect}: data.intercept = "free" exempts it from the penalty']
+    return [f"{cause}, so {effect}: {remedy}"]
+
+
+def _penalty_slopes(problem: Any, hood: Neighborhood, x: Array) -> Array:
+    """Return the derivative of the penalty in each intercept of the mean model. COLLECTIVE."""
+    own = hood.take(x[:, intercepts_of(problem)])
+    intercepts = hood.sum(own.sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
+    slopes: Array = np.zeros_like(intercepts) + problem.regularizer(intercepts)
+    if problem.nonsmooth_term is not None:
+        slopes += problem.nonsmooth_term.l1 * np.sign(intercepts)
+    return slopes
+
+
+def _mean_residuals(problem: Any, hood: Neighborhood, x: Array) -> Array:
+    """Return the mean residual of each output of the mean model. Agents count as in the objective. COLLECTIVE."""
+    agents = hood.graph.n_agents
+    mean = hood.sum(hood.take(x).sum(axis=0, dtype=np.float64)) / agents
+    coefficients = mean.reshape(-1, problem.X.shape[1]).astype(problem.X.dtype)
+    if hood.device is not None:
+        coefficients = hood.device.give(coefficients)
+    scores = hood.take(problem.X @ coefficients.T).astype(np.float64)
+    labels = hood.take(problem.y)[:, None]
+    if problem.targets == "classes":
+        residuals = softmax(scores) - (labels == np.arange(problem.classes))
+    elif problem.targets == "signs":
+        residuals = (np.tanh(scores / 2) - labels) / 2
+    else:
+        residuals = scores - labels
+    by_agent = np.add.reduceat(residuals, problem.ptr[:-1]) / problem.sizes[:, None]
+    if (weights := weights_of(problem)) is not None:
+        by_agent *= weights[:, None]
+    return np.asarray(hood.sum(by_agent.sum(axis=0)) / agents)
 
 
 def _label_deviations(problem: Any, hood: Neighborhood) -> Array:

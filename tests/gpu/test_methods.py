@@ -42,11 +42,12 @@ def test_preconditioning(name, estimator, tmp_path):
     check_against_cpu(table, tmp_path)
 
 
-def test_the_warning_about_a_penalized_intercept(tmp_path):
-    data = {"name": "diabetes", "scale": "standard", "intercept": True}
+@pytest.mark.parametrize(("intercept", "cause"), [(True, "shrinks the intercept"), (False, "has no intercept")])
+def test_the_warning_about_a_biased_model(intercept, cause, tmp_path):
+    data = {"name": "diabetes", "scale": "standard", "intercept": intercept}
     table = job("lt-admm-cc", "identity", step_size=0.05) | {"problem": "least-squares", "data": data}
     outcome = decentral.run(decentral.parse(table | {"device": "cuda", "out": str(tmp_path)}))
-    assert any("shrinks the intercept" in warning for warning in outcome.record["warnings"])
+    assert any(cause in warning for warning in outcome.record["warnings"])
 
 
 @pytest.mark.parametrize(("form", "compressor"), EXACT_CASES)

@@ -192,6 +192,23 @@ def test_the_warning_states_the_bias(tmp_path, name, penalty):
     assert 'data.intercept = "free"' in warning
 
 
+@pytest.mark.parametrize("name", ["least-squares", "logistic", "softmax"])
+def test_centered_columns_without_an_intercept_get_the_warning(tmp_path, name):
+    data = {"X": np.column_stack((X, np.ones(ROWS))), "y": LABELS[name], "agent": AGENT, "scale": "standard"}
+    data["weighting"] = "samples"
+    keys = {"problem": name, "l2": L2, "graph": "ring:4", "algorithm": "nids", "rounds": 60, "out": tmp_path}
+    with pytest.warns(RunWarning, match='no intercept.* column of ones.*data.intercept = "free"') as said:
+        outcome = decentral.run(keys | {"data": data})
+    if name == "least-squares":
+        residuals = decentral.predict(outcome, data["X"]) - LABELS[name]
+    else:
+        indicators = LABELS[name][:, None] == np.unique(LABELS[name])
+        residuals = decentral.predict(outcome, data["X"], probabilities=True) - indicators
+    assert any(f"about {np.abs(residuals.mean(axis=0)).max():.2g} off" in str(one.message) for one in said)
+    for harmless in ({"intercept": "free"}, {"y": np.arange(ROWS) % 2 * 2 - 1}):
+        assert "intercept" not in str(decentral.run(keys | {"data": data | harmless}).record["warnings"])
+
+
 @pytest.mark.parametrize(
     "name, keys",
     [
