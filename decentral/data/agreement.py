@@ -15,7 +15,8 @@ from typing import Any
 import numpy as np
 
 from decentral.data import lazy, sparse
-from decentral.data.columns import MOST_VALUES, TRUTH, gist
+from decentral.data.columns import GAP, TRUTH, gist, same_code, too_many_values
+from decentral.data.dataset import is_rounding
 from decentral.data.table import folded
 from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
@@ -46,8 +47,18 @@ def check_private(sites: Sequence[Summary]) -> None:
             )
 
 
+def differ_in_order(headers: Sequence[list[str]]) -> bool:
+    """Whether the sites have the same columns, and not all in the same order."""
+    first = headers[0]
+    if len(set(first)) < len(first) or all(header == first for header in headers):
+        return False
+    return all(sorted(header) == sorted(first) for header in headers)
+
+
 def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
     """Return the common columns in the form of `Dataset.inputs`, in the order of the first site.
+
+    The "mean" of a numeric column that has gaps at any site is None, until `with_means` sets it.
 
     Raises:
         DataError: If the sites' columns are incompatible. One message covers the faulty columns.
@@ -71,32 +82,77 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
         forms = [site["inputs"][place[c]] for site, place in zip(sites, places, strict=True)]
         name = json.dumps(column["name"], ensure_ascii=False) if column["name"] else f"number {c} among the features"
         force = f"data.categorical = [{name}]" if column["name"] else "data.categorical"
+        if all(map(is_empty, forms)):
+            faults.append(f"column {name} has no value at any site to fill its cells with: list it in data.drop")
+            continue
+        forms = _with_boolean_gaps(forms)
         kinds: dict[str, list[str]] = {}
         for site, form in zip(sites, forms, strict=True):
             if spelled(form["name"]) != spelled(column["name"]):
                 notes.append(f'{site["path"]}: column "{form["name"]}" is read as {name}')
-            kinds.setdefault("text" if "values" in form else "numbers", []).append(site["path"])
+            if not is_empty(form):
+                kinds.setdefault("text" if "values" in form else "numbers", []).append(site["path"])
         if len(kinds) > 1:
             words = [value for form in forms for value in form.get("values", ())]
-            text = min(words, key=lambda word: word.lower() in TRUTH)
+            text = min(words, key=lambda word: (word == GAP, word.lower() in TRUTH))
             faults.append(
                 f"column {name} has numbers or True/False in {listed(kinds['numbers'], 3)}, and text such as "
                 f'"{text}" in {listed(kinds["text"], 3)}: use the same type at all sites, or if these are categories set {force}'
             )
         elif "text" in kinds:
-            values = _union(form["values"] for form in forms)
-            if len(values) > min(MOST_VALUES, max(20, rows // 2)) and not column.get("forced"):
+            values = _categories(f"column {name}", forms, sites, notes)
+            if too_many_values(len(values), rows) and not column.get("forced"):
                 faults.append(
                     f"column {name} has {len(values)} distinct values in {rows} rows, as names and identifiers do: "
                     f"leave it out by data.drop, or set {force}"
                 )
-            _note_spellings(f"column {name}", [form["values"] for form in forms], sites, notes)
             agreed.append({"name": column["name"], "values": values})
+        elif any("mean" in form or is_empty(form) for form in forms):
+            agreed.append({"name": column["name"], "mean": None})
         else:  # True and False count as 1 and 0 if another site has numbers.
             agreed.append({"name": column["name"]} | ({"boolean": True} if all("boolean" in f for f in forms) else {}))
     if faults:
         raise DataError(listed(faults, 8, "; "))
     return agreed
+
+
+def _categories(what: str, forms: list[dict[str, Any]], sites: Sequence[Summary], notes: list[str]) -> list[str]:
+    """Return the values that a text column has at any site, sorted, and warn of doubtful spellings."""
+    spellings = {value for form in forms for value in form["values"]}
+    lists = [[same_code(value, spellings) for value in form["values"]] for form in forms]
+    filled = [i for i, form in enumerate(forms) if not is_empty(form)]
+    _note_spellings(what, [lists[i] for i in filled], [sites[i] for i in filled], notes)
+    return _union(lists)
+
+
+def is_empty(column: dict[str, Any]) -> bool:
+    """Whether data.missing = "fill" has found no value in this column of a site."""
+    return column.get("values") == [GAP]
+
+
+def _with_boolean_gaps(forms: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the forms of a column at all sites. As in one file, True and False are text if any cell was filled."""
+    words = {value for form in forms for value in form.get("values", ())}
+    if GAP not in words or any(word.lower() not in TRUTH for word in words - {GAP}):
+        return forms
+    if any("boolean" not in form and "values" not in form for form in forms):
+        return forms
+    spelling = {word.lower(): word for word in sorted(words)}
+    values = [spelling.get("false", "False"), spelling.get("true", "True")]
+    return [{"values": values} | form for form in forms]
+
+
+def with_means(inputs: list[dict[str, Any]], sites: Sequence[Summary]) -> list[dict[str, Any]]:
+    """Give each column that has a "mean" that of the known cells of all sites, from their "sums" and "counts"."""
+    sums = np.sum([site["sums"] for site in sites], axis=0)
+    counts = np.sum([site["counts"] for site in sites], axis=0)
+    means = iter((sums / counts).tolist())
+    completed = []
+    for column in inputs:
+        if "mean" in column:
+            column = column | {"mean": next(means)}
+        completed.append(column)
+    return completed
 
 
 def _keys(names: Sequence[str]) -> list[str]:
@@ -205,7 +261,7 @@ def moments(X: Any, scale: str) -> Summary:
     if scale != "standard":
         return {}
     low, high = lazy.column_range(X)
-    mean = np.where(low == high, X[0], lazy.column_means(X))  # exact for a constant column
+    mean = np.where(is_rounding(high - low, high), X[0], lazy.column_means(X))  # exact for a constant column
     return {"mean": mean, "squares": lazy.column_sums(lazy.applied(X, lambda rows: np.square(rows - mean)))}
 
 
@@ -224,4 +280,4 @@ def scaling(sites: Iterable[Summary], scale: str) -> tuple[Array | None, Array |
         total += site["rows"] * (site["mean"] - origin)
     mean = origin + total / rows
     deviation = np.sqrt(sum(site["squares"] + site["rows"] * (site["mean"] - mean) ** 2 for site in sites) / rows)
-    return mean, np.where(deviation > 0, deviation, 1.0)
+    return mean, np.where(is_rounding(deviation, mean), 1.0, deviation)

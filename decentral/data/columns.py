@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
@@ -46,6 +46,8 @@ KINDS = {
 """Patterns for cells that start like numbers but are not, keyed by their description in error messages."""
 GAP = "(missing)"
 """The value that data.missing = "fill" gives to the empty cells of a text column."""
+POINT_ZERO = re.compile(r"(?<=\d)[.,]0$")
+"""The ending that pandas gives to the whole numbers of a column that has gaps."""
 
 
 @dataclass(frozen=True)
@@ -58,6 +60,7 @@ class Roles:
         dropped: The columns that are not read.
         categorical: The columns that are one-hot encoded whatever they hold.
         strings: The columns whose cells are text even if they spell numbers.
+        may_name_agents: Whether a column "agent" may assign the rows to agents.
     """
 
     label: int
@@ -65,6 +68,28 @@ class Roles:
     dropped: set[int]
     categorical: set[int]
     strings: set[int] = field(default_factory=set)
+    may_name_agents: bool = True
+
+
+def check_missing(missing: Any) -> None:
+    """Raise DataError unless this is a value of data.missing."""
+    if missing not in ("refuse", "drop", "fill"):
+        raise DataError(
+            f'data.missing = {missing!r}: give "drop" to leave out rows with empty cells, "fill" to keep them, or "refuse"'
+        )
+
+
+def same_code(value: str, values: Container[str]) -> str:
+    """Return "1" for the category "1.0" if `values` has both. Return any other value as it is."""
+    whole = POINT_ZERO.sub("", value)
+    if whole in values and is_number(value):
+        return whole
+    return value
+
+
+def too_many_values(values: int, rows: int) -> bool:
+    """Whether a column has too many distinct values to be one-hot encoded without data.categorical."""
+    return values > min(MOST_VALUES, max(20, rows // 2))
 
 
 class Text:
@@ -124,6 +149,8 @@ class Columns:
         """An example cell for each numeric column that has leading zeros."""
         self.means: dict[int, float] = {}
         """The fill value of each numeric column whose empty cells were filled."""
+        self.known: dict[int, int] = {}
+        """The number of cells from which each of `means` is computed."""
         lines, origin, count = [], [], 0
 
         def collect(cells: dict[int, tuple[str, ...]], columns: set[int]) -> None:
@@ -180,7 +207,7 @@ class Columns:
 
     def where(self, row: int, column: int) -> str:
         other = f" of {self.parts[1][0].path}" if self.origin[row] else ""
-        return f"line {self.lines[row]}{other}, column {self.table.name(column)}"
+        return f"{self.table.row_word} {self.lines[row]}{other}, column {self.table.name(column)}"
 
 
 def _floats(cells: tuple[str, ...]) -> Array | None:
@@ -208,7 +235,9 @@ def samples(
     label, group, categorical = roles.label, roles.group, roles.categorical
     columns = Columns(parts, {label, *categorical, *roles.strings, *([] if group is None else [group])})
     table = columns.table
-    agent = _agent(columns, [c for c in parts[0][1] if c not in (label, group)], categorical, nodes)
+    agent = None
+    if roles.may_name_agents:
+        agent = _agent(columns, [c for c in parts[0][1] if c not in (label, group)], categorical, nodes)
     unused = _blank(columns)
     features = [c for c in parts[0][1] if c not in (label, group, agent) and c not in unused]
     if not features:
@@ -227,6 +256,7 @@ def samples(
     if missing == "fill":
         _fill(columns, features, categorical)
     owner = None if agent is None else _owner(columns, agent)
+    _merge_codes(columns, features)
     X, names, inputs = _features(columns, features, categorical)
     return Raw(
         X,
@@ -236,7 +266,19 @@ def samples(
         held=int(columns.origin.sum(dtype=np.int64)),
         columns=names if table.header else (),
         inputs=inputs,
+        known={features.index(c): count for c, count in columns.known.items()},
     )
+
+
+def _merge_codes(columns: Columns, features: list[int]) -> None:
+    """Give the categories 1 and 1.0 of a text column one spelling."""
+    for c in features:
+        if c not in columns.numbers:
+            text = columns.texts[c]
+            values = set(text.values)
+            merged = [same_code(value, values) for value in text.values]
+            if merged != text.values:
+                columns.texts[c] = Text(merged, text.codes)
 
 
 def _blank(columns: Columns) -> set[int]:
@@ -298,7 +340,10 @@ def _drop_incomplete(
 
 
 def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
-    """Give missing numbers the mean of their column in the first table, and missing texts the value GAP."""
+    """Give missing numbers the mean of their column in the first table, and missing texts the value GAP.
+
+    A site's column without any value counts as text, until the other sites tell its type.
+    """
     table, filled = columns.table, []
     for c in (c for c in features if c in columns.texts):
         text = columns.texts[c]
@@ -306,7 +351,9 @@ def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
         if not len(rows):
             continue
         known = np.setdiff1d(np.flatnonzero(columns.origin == 0), rows)
-        if not len(known):
+        if table.is_site and len(rows) == len(text.codes) and c in columns.numbers:
+            del columns.numbers[c]
+        if not len(known) and (c in columns.numbers or not table.is_site):
             raise DataError(
                 f"{table.path}: column {table.name(c)} has no value to fill its cells with: list it in data.drop"
             )
@@ -314,12 +361,16 @@ def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
             values = columns.numbers[c]
             values[rows] = columns.means[c] = float(values[known].mean())
             columns.numbers[c] = values
+            columns.known[c] = len(known)
             filled.append(f"{len(rows)} in column {table.name(c)} with the mean {columns.means[c]:g}")
         else:
             codes = text.codes.copy()
             codes[rows] = len(text.values)
             columns.texts[c] = Text([*text.values, GAP], codes)
-            filled.append(f'{len(rows)} in column {table.name(c)} with the value "{GAP}"')
+            if len(known):
+                filled.append(f'{len(rows)} in column {table.name(c)} with the value "{GAP}"')
+            else:
+                filled.append(f"all {len(rows)} in column {table.name(c)}")
     if filled:
         table.note(f"empty cells are filled: {listed(filled)}")
 
@@ -372,7 +423,7 @@ def _faults(columns: Columns, column: int, target: bool, is_string: bool) -> Ite
         if is_only_first_row and not columns.table.header:
             what += ", or set data.header = true"
         yield f'{columns.where(wrong[0], column)}: "{cell}" {what}'
-    elif sum(present) > min(MOST_VALUES, max(20, rows // 2)):
+    elif too_many_values(sum(present), rows):
         numbers = "" if len(wrong) else "; if they are numbers, give the column a numeric type"
         yield f"column {name}: it has {sum(present)} distinct values in {rows} rows, as names and identifiers do{numbers}"
 

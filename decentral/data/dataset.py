@@ -23,6 +23,8 @@ FREE = "free"
 """The value of data.intercept that exempts the intercept from the penalty."""
 SCALES = ("none", "standard", "unit", "maxabs")
 """In this order: no scaling, columns with mean 0 and variance 1, rows with norm 1, columns with largest magnitude 1."""
+ROUNDING = 64 * float(np.finfo(np.float64).eps)
+"""The relative variation up to which a column counts as constant."""
 
 
 class Dataset(Struct, frozen=True, eq=False):
@@ -131,6 +133,7 @@ class Raw(Struct, eq=False):
         alphabet: For text, the characters that X and `labels` index.
         indexed: Whether X is one site's LibSVM text, whose column numbers are the indices as written.
         absent: The names in data.drop that one site's table lacks.
+        known: For each entry of `inputs` that has a "mean", by its position, the number of cells that had a value.
     """
 
     X: Array
@@ -147,6 +150,7 @@ class Raw(Struct, eq=False):
     indexed: bool = False
     codings: str = ""
     absent: tuple[str, ...] = ()
+    known: dict[int, int] = field(default_factory=dict)
     from_floats: bool = False
 
 
@@ -346,6 +350,11 @@ def _encode(labels: Array, wanted: Sequence[Any] | None) -> tuple[tuple[Any, ...
     return tuple(names), inverse
 
 
+def is_rounding(variation: Array, value: Array) -> Array:
+    """Whether each column varies about its value only by rounding errors, which scaling must not blow up to 1."""
+    return np.asarray(variation <= ROUNDING * np.abs(value))
+
+
 def _scaled(X: Array, scale: str, count: int) -> tuple[Array, Array | None, Array | None]:
     """Scale X with the statistics of its first `count` rows. Return it with `Dataset.shift` and `Dataset.size`."""
     if scale == "none":
@@ -361,7 +370,7 @@ def _scaled(X: Array, scale: str, count: int) -> tuple[Array, Array | None, Arra
     mean = lazy.column_means(training)
     centered = lazy.applied(X, lambda rows: rows - mean)
     deviation = np.sqrt(lazy.column_squares(lazy.taken(centered, slice(count))) / count)
-    constant = low == high  # rounding leaves them a tiny deviation, which must not be blown up to 1
+    constant = is_rounding(high - low, high)
     size = np.where(constant, 1.0, deviation)
 
     def standardize(rows: Array) -> Array:

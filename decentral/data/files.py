@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 import zipfile
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral.data import byte_strings, decoding, doubts, frames, lazy, libsvm, limits, npz, pixels
-from decentral.data.columns import Roles, samples
+from decentral.data.columns import Roles, check_missing, samples
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
 from decentral.data.sparse import checked as checked_sparse
@@ -215,15 +216,8 @@ class _Files:
 
     def tables(self, kinds: list[str], regression: bool, nodes: Nodes | None, site: bool) -> Raw:
         """Read and encode tables."""
-        keys = self.keys
         tables = [self._open_table(path, kind, site) for path, kind in zip(self.paths, kinds, strict=True)]
-        absent = _absent(tables[0], keys.drop) if site else ()
-        drop = [one for one in keys.drop if one not in absent]
-        roles = _roles(tables[0], keys.label, keys.group, drop, keys.categorical)
-        if keys.reader != SECOND_READER:
-            roles = _with_declared(tables[0], roles)
-        raw = samples(_parts(tables, roles.dropped), roles, keys.missing, regression, nodes)
-        return replace(raw, absent=absent)
+        return _encoded(tables, self.keys, regression, nodes)
 
     def _open_table(self, path: Path, kind: str, site: bool) -> Table:
         self.current = path
@@ -257,6 +251,39 @@ class _Files:
         return _joined(parts, self.paths)
 
 
+def _encoded(
+    tables: list[Table], keys: _TableKeys, regression: bool, nodes: Nodes | None, may_name_agents: bool = True
+) -> Raw:
+    """Encode a table and its optional test table."""
+    absent = _absent(tables[0], keys.drop) if tables[0].is_site else ()
+    drop = [one for one in keys.drop if one not in absent]
+    roles = _roles(tables[0], keys.label, keys.group, drop, keys.categorical)
+    roles = dataclasses.replace(roles, may_name_agents=may_name_agents)
+    if keys.reader != SECOND_READER:
+        roles = _with_declared(tables[0], roles)
+    raw = samples(_parts(tables, roles.dropped), roles, keys.missing, regression, nodes)
+    return replace(raw, absent=absent)
+
+
+def read_site_table(
+    table: Table,
+    *,
+    label: str,
+    drop: list[str],
+    categorical: list[str],
+    missing: str,
+    regression: bool,
+    nodes: Nodes | None,
+    may_name_agents: bool,
+) -> Raw:
+    """Read a table that is in memory as `read_file` reads the file of a site. Raises DataError."""
+    keys = _TableKeys(label, None, [*drop], [*categorical], True, missing, None, None)
+    table.respell(keys.names())
+    raw = _encoded([table], keys, regression, nodes, may_name_agents)
+    raw = _with_targets(raw, regression, table.path)
+    return replace(raw, notes=tuple(table.notes))
+
+
 def _is_tabular(kind: str) -> bool:
     return kind == "table" or kind in frames.ENGINES
 
@@ -274,10 +301,7 @@ def _with_targets(raw: Raw, regression: bool, path: Path) -> Raw:
 
 
 def _check_keys(missing: Any, regression: Any, header: Any, sheet: Any, reader: Any) -> None:
-    if missing not in ("refuse", "drop", "fill"):
-        raise DataError(
-            f'data.missing = {missing!r}: give "drop" to leave out rows with empty cells, "fill" to keep them, or "refuse"'
-        )
+    check_missing(missing)
     for key, value in (("regression", regression), ("header", False if header is None else header)):
         if not isinstance(value, bool):
             raise DataError(f"data.{key} = {value!r}: give true or false")
@@ -400,7 +424,7 @@ def _roles(
 
 def _with_declared(table: Table, roles: Roles) -> Roles:
     """Apply the file's metadata to the columns that no key names: drop its index, and respect its column types."""
-    free = {c for c, name in enumerate(table.first) if name != "agent"}
+    free = {c for c, name in enumerate(table.first) if name != "agent" or not roles.may_name_agents}
     free -= {roles.label, roles.group, *roles.dropped, *roles.categorical}
     index = table.index() & free
     for column in sorted(index):
@@ -410,7 +434,8 @@ def _with_declared(table: Table, roles: Roles) -> Roles:
         )
     free -= index
     categorical = roles.categorical | (free & table.frame.categories)
-    return Roles(roles.label, roles.group, roles.dropped | index, categorical, free & table.frame.strings)
+    strings = free & table.frame.strings
+    return dataclasses.replace(roles, dropped=roles.dropped | index, categorical=categorical, strings=strings)
 
 
 def _parts(tables: list[Table], dropped: set[int]) -> list[tuple[Table, list[int]]]:

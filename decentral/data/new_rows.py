@@ -47,6 +47,8 @@ def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
                     part[row, place[text if text in place else str(float(cell))]] = 1.0
                 else:
                     part[row] = TRUTH[text.lower()] if text.lower() in TRUTH else float(cell)
+                    if not np.isfinite(part[row, 0]):
+                        raise ValueError
                     if "boolean" in encoding and part[row, 0] not in (0, 1):
                         raise ValueError
             except (KeyError, TypeError, ValueError):

@@ -1,37 +1,126 @@
-"""The arrays that a script passes on each rank with data.per_rank. They stay in memory, and stand for the agent's file."""
+"""The arrays or the frame that a script passes on each rank with data.per_rank. They stand for the agent's file."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 
-from decentral.data import arrays
+from decentral.data import arrays, data_frames
 from decentral.data.dataset import Raw
+from decentral.data.nodes import Nodes
 from decentral.errors import DataError, unknown_key
 
 EXAMPLE = 'data={"X": X, "y": y, "per_rank": True}'
-KEYS = ("per_rank", "name", "regression", "classes", "scale", "intercept", "sparse", "test", "weighting")
+KEYS = (
+    "per_rank",
+    "name",
+    "regression",
+    "classes",
+    "scale",
+    "intercept",
+    "sparse",
+    "test",
+    "weighting",
+    *data_frames.KEYS,
+)
 
 
 @dataclass(frozen=True)
 class RankSamples:
-    """The user's objects. They are checked and hashed in each run, so that all ranks learn of an error or a change."""
+    """The user's objects. They are checked and hashed in each run, so that all ranks learn of an error or a change.
+
+    y is None if the frame X holds the labels.
+    """
 
     X: Any
-    y: Any
+    y: Any = None
 
-    def read(self, regression: bool = False) -> Raw:
-        raw = arrays.checked_samples({"X": self.X, "y": self.y}, on_demand=True)
-        raw.regression = regression or raw.labels.dtype.kind == "f"
+    def read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None = None) -> Raw:
+        """Read the samples of the agent with this name, by the keys of the table [data]. Raises DataError."""
+        self._check_keys(table)
+        try:
+            return self._read(table, agent, nodes)
+        except DataError:
+            raise
+        except (TypeError, ValueError) as error:  # The other ranks learn only of a DataError.
+            raise DataError(
+                f"data: X or y cannot be read ({error}): give X of shape (rows, features), and y of shape (rows,)"
+            ) from error
+
+    def digest(self, table: Mapping[str, Any], agent: str) -> str:
+        raw = self.read(table, agent)
+        content = arrays.by_name(raw)
+        if raw.inputs:
+            content["inputs"] = np.array([json.dumps([raw.inputs, raw.known])])
+        return arrays.digest(content)
+
+    def header(self) -> list[str]:
+        """Return the names that the columns of a frame have in a table. Arrays have none."""
+        if data_frames.is_frame(self.X):
+            return data_frames.header_of(self.X)
+        return []
+
+    def _check_keys(self, table: Mapping[str, Any]) -> None:
+        keys = data_frames.given_keys(table)
+        if keys and not data_frames.is_frame(self.X):
+            raise DataError(f"data.{keys[0]} is for a pandas frame, and X is of type {type(self.X).__name__}")
+        if self.y is None and "label" not in keys:
+            raise DataError("data has X but no labels: give y, or name the label column of a frame in data.label")
+        if self.y is not None and "label" in keys:
+            raise DataError("data has both y and label: give only one of them")
+
+    def _read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None) -> Raw:
+        objects: dict[str, Any] | None = {"X": self.X, "y": self.y}
+        if data_frames.is_frame(self.X):
+            objects = data_frames.as_arrays(self.X, self.y, table)
+        if objects is None:
+            return self._read_as_table(table, agent, nodes)
+        raw = arrays.checked_samples(objects, on_demand=True)
+        if table.get("missing") == "fill":  # Another rank may have gaps in a column of True and False.
+            raw.inputs = data_frames.boolean_inputs(objects["X"])
+        raw.regression = table.get("regression", False) or raw.labels.dtype.kind == "f"
         if raw.regression and not np.issubdtype(raw.labels.dtype, np.number):
             raise DataError(f"data: regression needs numbers as labels, and found {raw.labels[0]!r}")
         return raw
 
-    def digest(self) -> str:
-        return arrays.digest(arrays.by_name(self.read()))
+    def _read_as_table(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None) -> Raw:
+        from decentral.data.files import read_site_table  # loads all readers
+
+        if 0 in self.X.shape:
+            raise DataError(f"data: X has shape {self.X.shape}; it must have at least one row and one column")
+        drop = data_frames.names_of(table.get("drop", []))
+        categorical = data_frames.names_of(table.get("categorical", []))
+        frame = data_frames.decoded(self.X, drop)
+        if self.y is None:
+            label = data_frames.name_of(table["label"])
+        else:
+            frame, label = data_frames.with_column(frame, self.y, "y", "y")
+        header = data_frames.header_of(frame)
+        if label in header:
+            position = header.index(label)
+            if frame.dtypes.iloc[position] == np.bool_:  # the classes 0 and 1, as of an array
+                frame.isetitem(position, frame.iloc[:, position].to_numpy(int))
+            elif data_frames.keep_numerals(frame, position):
+                categorical.append(label)
+        return read_site_table(
+            data_frames.FrameTable(frame, name_of_share(agent)),
+            label=label,
+            drop=drop,
+            categorical=categorical,
+            missing=table.get("missing", "refuse"),
+            regression=table.get("regression", False),
+            nodes=nodes,
+            may_name_agents=self.y is None,
+        )
+
+
+def name_of_share(agent: str) -> str:
+    """How messages refer to the samples of an agent."""
+    return f"the data of agent {agent}"
 
 
 class TableWithSamples(dict[str, Any]):

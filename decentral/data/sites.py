@@ -9,14 +9,15 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple, cast
 
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import agreement, doubts, lazy, limits, pixels, rank_samples, scratch, sparse
+from decentral.data import agreement, data_frames, doubts, lazy, limits, pixels, rank_samples, scratch, sparse
 from decentral.data.agreement import Summary, spelled
-from decentral.data.columns import TRUTH
+from decentral.data.columns import TRUTH, same_code
 from decentral.data.dataset import (
     SCALES,
     Dataset,
@@ -133,13 +134,21 @@ def load(
     def each(step: Callable[[Site], Summary]) -> Summarize:
         return lambda: {agent: {"path": site.path} | step(site) for agent, site in sites.items()}
 
-    agreement.check_private(without_repeats(gather, each(Site.read), "columns"))
+    headers = without_repeats(gather, each(Site.read), "columns")
+    agreement.check_private(headers)
+    if agreement.differ_in_order([header["columns"] for header in headers]):
+        for site in sites.values():
+            site.name_columns()
     files = without_repeats(gather, each(Site.describe), "inputs")
     notes = list(dict.fromkeys(note for file in files for note in file["notes"]))
     inputs = agreement.inputs(files, notes)
+    if any("mean" in column for column in inputs):
+        inputs = agreement.with_means(inputs, gather(each(partial(Site.known_cells, inputs=inputs))))
     _unify_booleans(files, sites.values())
     if encoded := _encoded_columns(inputs):
-        notes.append(f"{table['path']}: text columns are one-hot encoded: {', '.join(encoded)}")
+        notes.append(
+            f"{table.get('path', 'the frames of the ranks')}: text columns are one-hot encoded: {', '.join(encoded)}"
+        )
     classes: tuple[Any, ...] = ()
     codings = ""
     if not agreement.is_regression(files, numbers and "classes" not in table):
@@ -288,26 +297,34 @@ class Site:
     def __init__(self, table: Mapping[str, Any], names: Mapping[int, str], agent: int):
         self.table, self.names, self.agent = table, names, agent
         if is_per_rank(table):
-            self.path = f"the data of agent {names[agent]}"
+            self.path = rank_samples.name_of_share(names[agent])
         else:
             self.path = str(file_of(table["path"], names[agent]))
 
     def read(self) -> Summary:
-        if is_per_rank(self.table):
-            raw = rank_samples.samples_of(self.table).read(self.table.get("regression", False))
-        else:
-            raw = self._read_files()
-        self.raw = raw
-        texts = {c["name"]: len(c["values"]) for c in raw.inputs if "values" in c and not self._forced(c)}
+        self.raw = raw = self._read_own_rows()
+        encoded = [c for c in raw.inputs if "values" in c and not agreement.is_empty(c)]
         return {
             "rows": len(raw.labels),
-            "texts": texts,
+            "texts": {c["name"]: len(c["values"]) for c in encoded if not self._forced(c)},
             "absent": list(raw.absent),
             "named": bool(raw.columns),
-            "columns": [c["name"] for c in raw.inputs] or [*raw.columns],
+            "columns": self._header(),
         }
 
-    def _read_files(self) -> Raw:
+    def _header(self) -> list[str]:
+        """Return the names of the feature columns, also of a frame that numbers them."""
+        raw = self.raw
+        if raw.columns or not is_per_rank(self.table):
+            return [c["name"] for c in raw.inputs] or [*raw.columns]
+        return rank_samples.samples_of(self.table).header()
+
+    def name_columns(self) -> None:
+        """Have the numbered columns of a frame matched by their numbers, and not by position."""
+        if not self.raw.columns:
+            self.raw = replace(self.raw, columns=tuple(self._header()))
+
+    def _read_files(self, nodes: Nodes) -> Raw:
         from decentral.data.files import read_file
 
         table = self.table
@@ -317,9 +334,18 @@ class Site:
         if is_pattern(table.get("test")) and keys["test"].is_file() and keys["test"].stat().st_size == 0:
             del keys["test"]  # The site has no test samples.
             keys.pop("test_labels", None)
-        own = {plain(one) for one in (name, *spellings(table["path"], name))}
-        nodes = Nodes((*self.names.values(), *(own - {*map(plain, self.names.values())})))
-        raw = read_file(**keys, nodes=nodes, site=True, on_demand=True)
+        return read_file(**keys, nodes=nodes, site=True, on_demand=True)
+
+    def _read_own_rows(self) -> Raw:
+        """Read the samples, and check the columns that name an agent."""
+        table = self.table
+        name = self.names[self.agent]
+        own = {plain(name)}
+        if is_per_rank(table):
+            raw = rank_samples.samples_of(table).read(table, name, Nodes(tuple(self.names.values())))
+        else:
+            own |= {plain(one) for one in spellings(table["path"], name)}
+            raw = self._read_files(Nodes((*self.names.values(), *(own - {*map(plain, self.names.values())}))))
         count = len(raw.labels) - raw.held
         if raw.owner is not None:
             values = np.unique(raw.owner[:count]).tolist()
@@ -338,10 +364,10 @@ class Site:
 
     def _forced(self, column: dict[str, Any]) -> bool:
         """Return whether data.categorical names this column, or gives any column by number."""
-        return any(
-            not isinstance(one, str) or folded(one) == folded(column["name"])
-            for one in as_list(self.table.get("categorical"))
-        )
+        forced = as_list(self.table.get("categorical"))
+        if is_per_rank(self.table):  # A number is the name of a frame's column.
+            forced = [*data_frames.names_of(forced)]
+        return any(not isinstance(one, str) or folded(one) == folded(column["name"]) for one in forced)
 
     def describe(self) -> Summary:
         raw, X = self.raw, cast(Any, self.raw.X)
@@ -364,6 +390,28 @@ class Site:
             "notes": list(raw.notes), "unit": raw.unit,
         }  # fmt: skip
 
+    def _starts(self) -> Array:
+        """Return the first feature of each of this site's columns, and then the number of features."""
+        # The default "." is a placeholder value, so that a column that is not one-hot encoded takes one feature.
+        return np.cumsum([0, *(len(c.get("values", ".")) for c in self.inputs)])
+
+    def known_cells(self, inputs: list[dict[str, Any]]) -> Summary:
+        """Return the sum and the number of the values that were not filled, for each common column that has a "mean"."""
+        rows = len(self.raw.labels) - self.raw.held
+        means = lazy.column_means(lazy.taken(self.raw.X, slice(rows)))  # Filling with its mean has not changed it.
+        starts = self._starts()
+        sums = []
+        counts = []
+        for column, own in zip(inputs, agreement.positions(self.inputs, inputs), strict=True):
+            if "mean" not in column:
+                continue
+            count = self.raw.known.get(own, rows)
+            if agreement.is_empty(self.inputs[own]):
+                count = 0
+            sums.append(count * float(means[starts[own]]))
+            counts.append(count)
+        return {"sums": sums, "counts": counts}
+
     def respell(self, truth: tuple[Any, Any]) -> None:
         """Write the labels False and True as all sites do."""
         if self.raw.labels.dtype.kind == "U":
@@ -383,23 +431,44 @@ class Site:
         if sparse.is_sparse(X):
             X = type(X)((X.data, X.indices - first, X.indptr), shape=(X.shape[0], width))
         else:
-            # The default "." is a placeholder value, so that a column that is not one-hot encoded takes one feature.
-            starts = np.cumsum([0, *(len(c.get("values", ".")) for c in self.inputs)])
-            target, at = np.empty(X.shape[1], np.int64), 0
-            for column, own in zip(inputs, agreement.positions(self.inputs, inputs), strict=True):
-                place = {spelled(value): i for i, value in enumerate(column.get("values", "."))}
-                target[starts[own] : starts[own + 1]] = [
-                    at + place[spelled(v)] for v in self.inputs[own].get("values", ".")
-                ]
-                at += len(place)
-            if not np.array_equal(target, np.arange(at)):
-                limits.require(8.0 * len(X) * at, f"{self.path}: {len(X):,} rows with the {at:,} features of all sites")
-                X = scratch.zeros((len(X), at), X.dtype)
-                row = 0
-                for block in lazy.blocks(self.raw.X):
-                    X[row : row + len(block), target] = block
-                    row += len(block)
+            X = self._in_common_columns(inputs)
         self.raw = stored(replace(self.raw, X=X), is_sparse, needs_dense, self.path)
+
+    def _in_common_columns(self, inputs: list[dict[str, Any]]) -> Any:
+        """Return the dense samples with the features of all sites."""
+        starts = self._starts()
+        target = np.empty(starts[-1], np.int64)
+        means: dict[int, float] = {}  # for the features of numeric columns that are empty here
+        false_features: dict[int, int] = {}  # for the features "True" of columns that are one-hot encoded elsewhere
+        at = 0
+        for column, own in zip(inputs, agreement.positions(self.inputs, inputs), strict=True):
+            form = self.inputs[own]
+            place = {spelled(value): at + i for i, value in enumerate(column.get("values", "."))}
+            if "values" not in column:
+                target[starts[own]] = at
+                if agreement.is_empty(form):
+                    means[at] = column["mean"]
+            elif "boolean" in form:
+                by_word = {value.lower(): feature for value, feature in place.items()}
+                target[starts[own]] = by_word["true"]
+                false_features[by_word["true"]] = by_word["false"]
+            else:
+                target[starts[own] : starts[own + 1]] = [place[same_code(spelled(v), place)] for v in form["values"]]
+            at += len(place)
+        if np.array_equal(target, np.arange(at)) and not means:
+            return self.raw.X
+        rows = len(self.raw.X)
+        limits.require(8.0 * rows * at, f"{self.path}: {rows:,} rows with the {at:,} features of all sites")
+        X = scratch.zeros((rows, at), self.raw.X.dtype)
+        row = 0
+        for block in lazy.blocks(self.raw.X):
+            X[row : row + len(block), target] = block
+            row += len(block)
+        for feature, mean in means.items():
+            X[:, feature] = mean
+        for true, false in false_features.items():
+            X[:, false] = 1 - X[:, true]
+        return X
 
     def choose(self, classes: tuple[Any, ...], seed: int) -> Summary:
         """Encode the labels, and divide the rows of these classes into training and test rows."""

@@ -64,6 +64,8 @@ class Table:
 
     is_site = False
     """Whether this is the table of one agent in a run in which each agent has its own."""
+    row_word = "line"
+    """What messages call the place of a row."""
 
     def __init__(
         self,

@@ -305,8 +305,14 @@ def _nodes(experiment: Experiment, agents: int, graph: Graph | None, split: str)
 
 
 def notes_on_keys(experiment: Experiment, dataset: data.Dataset) -> Iterator[str]:
-    """Yield a warning for each key of [data] that has no effect in this configuration."""
+    """Yield a warning for each key of [data] that has no effect in this configuration, or that seems to be lacking."""
     table = experiment.data
+    if _replaces_numbers_by_signs(experiment, dataset):
+        low, high = dataset.classes
+        yield (
+            f"the labels have only the values {low} and {high}, so they count as classes, and are fitted as -1 and +1: "
+            "to fit the values themselves, set data.regression = true"
+        )
     split = named(table.get("split", "iid"), "data.split").get("name", "iid")
     matched = dataset.by_name and dataset.group is None  # as data.group and the split "group" ask
     if dataset.owner is not None and "split" in table and not (matched and split == "group"):
@@ -318,6 +324,16 @@ def notes_on_keys(experiment: Experiment, dataset: data.Dataset) -> Iterator[str
         yield f'data.fallback has no effect: data "{table["name"]}" is not downloaded'
     if table.get("adopt") and not (experiment.faults or experiment.gone or experiment.transport.on_loss == "continue"):
         yield 'data.adopt has no effect without faults or transport.on_loss = "continue"'
+
+
+def _replaces_numbers_by_signs(experiment: Experiment, dataset: data.Dataset) -> bool:
+    """Whether a regression fits -1 and +1 in place of two other numbers, which the user has not called classes."""
+    is_own = dataset.name == "file" or ":" in dataset.name
+    if not is_own or "classes" in experiment.data or len(dataset.classes) != 2:
+        return False
+    if isinstance(dataset.classes[0], str) or set(dataset.classes) == {-1, 1}:
+        return False
+    return bool(problems.load(experiment.problem["name"]).targets == "numbers")
 
 
 def _targets(dataset: data.Dataset, experiment: Experiment) -> Array:

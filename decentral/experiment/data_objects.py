@@ -10,16 +10,19 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import byte_strings, decoding, masks, sparse
-from decentral.data.arrays import as_array, as_labels, by_name, checked_samples, digest
+from decentral import logs
+from decentral.data import data_frames, decoding, sparse
+from decentral.data.arrays import as_array, by_name, checked_samples, digest
+from decentral.data.columns import too_many_values
+from decentral.data.data_frames import name_of, names_of
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.sites import is_per_agent
 from decentral.errors import DataError
 from decentral.experiment.object_files import write_once
 from decentral.experiment.paths import expanded
-from decentral.state import Array
 from decentral.storage.folder import save_arrays, write_text
 
+log = logs.Logger(__name__, stderr=True)
 ARRAYS = ("X", "y", "agent", "group")
 
 
@@ -40,8 +43,8 @@ def table_of_data(data: Any, out: Path) -> Any:
         return table
     if _is_labeled_frame(table):
         table = _with_sparse(table)
-    if "y" in table and hasattr(table.get("X"), "to_csv"):
-        table = _with_text(table)
+    if "y" in table and data_frames.is_frame(table.get("X")):
+        table = _with_labels(table)
     if _is_labeled_frame(table):
         return _save_frame(table, out)
     return _save_arrays(table, out)
@@ -80,17 +83,15 @@ def _is_labeled_frame(table: dict[str, Any]) -> bool:
 def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
     """Write the frame X to a CSV file, and return the table that names this file in its place."""
     frame = table.pop("X")
-    numbers = frame.astype({name: int for name in frame.columns if frame[name].dtype == bool})
+    numbers = frame.astype({name: int for name, kind in frame.dtypes.items() if kind == np.bool_})
     for key in {"label", "group"} & table.keys():
-        table[key] = _name(table[key])
+        table[key] = name_of(table[key])
     for key in {"drop", "categorical"} & table.keys():
-        table[key] = [*map(_name, table[key] if isinstance(table[key], list) else [table[key]])]
-    header = [*map(_name, frame.columns)]
-    for position, name in enumerate(header):
-        if name not in table.get("drop", []):
-            byte_strings.decode_column(numbers, position, f'data: the column "{name}"')
-    text = numbers.to_csv(index=False, header=header)
-    if typed := _numbered_categories(frame, table):
+        table[key] = names_of(table[key])
+    numbers = data_frames.decoded(numbers, table.get("drop", []))
+    typed = _declare_categories(numbers, table)
+    text = numbers.to_csv(index=False, header=[*map(name_of, frame.columns)])
+    if typed:
         table["categorical"] = [*table.get("categorical", []), *typed]
     path = out / f"data-{sha256(text.encode()).hexdigest()[:16]}.csv"
     return {"name": "file", "path": write_once(path, lambda: write_text(path, text)), **table}
@@ -106,11 +107,26 @@ def _save_arrays(table: dict[str, Any], out: Path) -> dict[str, Any]:
     return {"name": "file", "path": write_once(path, lambda: save_arrays(path, arrays)), **table}
 
 
-def _numbered_categories(frame: Any, table: dict[str, Any]) -> list[str]:
-    """Return the features of a categorical type whose values are numbers. A CSV file does not keep that type."""
+def _declare_categories(frame: Any, table: dict[str, Any]) -> list[str]:
+    """Return the features of a categorical or text type that a CSV file would turn into numbers, and prepare their cells."""
     settled = [table["label"], table.get("group"), "agent", *table.get("drop", []), *table.get("categorical", [])]
-    typed = [name for name, kind in frame.dtypes.items() if kind == "category" and kind.categories.dtype.kind in "iuf"]
-    return [_name(name) for name in typed if _name(name) not in settled]
+    typed = []
+    for position, name in enumerate(map(name_of, frame.columns)):
+        if name in settled:
+            continue
+        column = frame.iloc[:, position]
+        values = data_frames.numerals(column)
+        if data_frames.has_numbered_categories(column):
+            typed.append(name)
+        elif too_many_values(len(values), len(frame)):
+            log.warning(f'data: the text column "{name}" has {len(values)} distinct numbers, and is read as numbers')
+        elif data_frames.keep_numerals(frame, position):
+            log.warning(
+                f'data: the column "{name}" has a text type, so it is one-hot encoded; if it holds quantities, '
+                "give it a numeric type"
+            )
+            typed.append(name)
+    return typed
 
 
 def _with_sparse(table: dict[str, Any]) -> dict[str, Any]:
@@ -128,30 +144,18 @@ def _with_sparse(table: dict[str, Any]) -> dict[str, Any]:
     return keys | {"X": X} | {key: frame[name] for key, name in columns.items()}
 
 
-def _with_text(table: dict[str, Any]) -> dict[str, Any]:
-    """If the frame X has text columns, add y, agent and group to it as columns, so that the CSV reader encodes the text."""
+def _with_labels(table: dict[str, Any]) -> dict[str, Any]:
+    """If the frame X needs encoding, add y, agent and group to it as columns. Otherwise apply the keys that name columns."""
     frame = table["X"]
-    if all(kind.kind in "iufb" for kind in frame.dtypes):
-        return table
-    has_categories = any(kind == "category" for kind in frame.dtypes)
-    if not has_categories and all(as_array(frame[c]).dtype.kind in "iufb" for c in frame):
-        return table
-    names = {key: name for key, name in (("y", "label"), ("agent", "agent"), ("group", "group")) if key in table}
-    columns = {name: _as_column(table[key], f"data: {key}") for key, name in names.items()}
-    if any(name in frame.columns or column.shape != (len(frame),) for name, column in columns.items()):
-        return table  # refused below
-    others = {key: value for key, value in table.items() if key not in names}
-    return others | {"X": frame.assign(**columns), "label": "label"} | ({"group": "group"} if "group" in names else {})
-
-
-def _as_column(values: Any, name: str) -> Array:
-    """Convert labels, agents or groups for a CSV file. There, data.missing decides on None, NaN and NA."""
-    if np.iterable(values):
-        only_masked = [cell if isinstance(cell, np.ma.MaskedArray) else 0 for cell in values]
-        masks.refuse(only_masked, name)
-    return as_labels(values, name).squeeze()
-
-
-def _name(column: Any) -> str:
-    """The name of a column of a frame in a CSV file, where a number would be taken for data."""
-    return f"column {column}" if str(column).replace(".", "", 1).replace("-", "", 1).isdecimal() else str(column)
+    if arrays := data_frames.as_arrays(frame, table["y"], table):
+        applied = {*data_frames.given_keys(table)} - {"label"}
+        return {key: value for key, value in table.items() if key not in applied} | arrays
+    if "agent" in table and "agent" in data_frames.header_of(frame):
+        raise DataError('data has both the array agent and a column "agent" of X: rename the column, or remove one')
+    keys = {key: value for key, value in table.items() if key not in ARRAYS}
+    frame, keys["label"] = data_frames.with_column(frame, table["y"], "y", "label")
+    if "agent" in table:
+        frame, _ = data_frames.with_column(frame, table["agent"], "agent", "agent")
+    if "group" in table:
+        frame, keys["group"] = data_frames.with_column(frame, table["group"], "group", "group")
+    return keys | {"X": frame}

@@ -52,8 +52,8 @@ def configure(**keys: Any) -> Experiment:
         weights: The name of a mixing matrix, or an (N, N) array.
         data: A name; (X, y) or (X, y, agent), with X (rows, features), dense or SciPy sparse, y (rows,) and the agent of
             each row; or a dictionary with X, y and other keys of [data], e.g. {"X": X, "y": y, "split": "sorted"}.
-            A pandas DataFrame with a label column is given as {"X": frame, "label": "income"}, and accepts
-            the keys of a CSV file, such as missing="drop". With {"X": X, "y": y, "per_rank": True}, the arrays are
+            X may be a pandas DataFrame, which accepts the keys of a CSV file, such as missing="drop". One with a label
+            column is given as {"X": frame, "label": "income"}. With "per_rank": True, the arrays or the frame are
             the samples of this rank's agent. They are neither saved nor sent.
 
     Returns:
@@ -73,8 +73,8 @@ def configure(**keys: Any) -> Experiment:
     experiment = parse(*tables_of(keys))
     if is_per_rank(experiment.data):
         data = _merged(keys).get("data", {})
-        if "X" in data and "y" in data:
-            samples = RankSamples(data["X"], data["y"])
+        if "X" in data:
+            samples = RankSamples(data["X"], data.get("y"))
             return replace(experiment, data=TableWithSamples(experiment.data, samples))
     return experiment
 
@@ -99,6 +99,8 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
     _name_task(table)
     if "weights" in table and not isinstance(table.get("graph"), dict):
         table["graph"] = {"weights": table.pop("weights"), **({"topology": table["graph"]} if "graph" in table else {})}
+    elif "weights" in table and "weights" not in table["graph"]:
+        table["graph"]["weights"] = table.pop("weights")
     if "graph" in table:
         table["graph"] = graph_table(table["graph"], table)
     if "data" in table:

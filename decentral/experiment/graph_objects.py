@@ -36,7 +36,7 @@ def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str
         weights = a  # it is a mixing matrix
     matrix = weights.get("matrix") if isinstance(weights, dict) else weights
     if matrix is not None and not isinstance(matrix, str):
-        rows = np.asarray(matrix, np.float64)
+        rows = _mixing_matrix(matrix)
         place = out / f"weights-{sha256(rows.tobytes()).hexdigest()[:16]}.csv"
         text = "".join(" ".join(map(repr, row)) + "\n" for row in rows.tolist())
         table["weights"] = {"name": "given", "matrix": write_once(place, lambda: write_text(place, text))}
@@ -49,6 +49,18 @@ def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str
         if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
             table["params"] = _order(path, [node["id"] for node in content["nodes"]]) | table.get("params", {})
     return table
+
+
+def _mixing_matrix(weights: Any) -> Array:
+    """Return the value of `weights` as a square array, or raise ConfigError."""
+    allowed = "give the name of a mixing matrix, or an (N, N) array for N agents. It does not weight samples or classes"
+    try:
+        rows = np.asarray(weights, np.float64)
+    except (TypeError, ValueError):
+        raise ConfigError(f"weights is the mixing matrix of the graph, and is no array of numbers: {allowed}") from None
+    if rows.ndim != 2 or rows.shape[0] != rows.shape[1]:
+        raise ConfigError(f"weights is the mixing matrix of the graph, and has shape {rows.shape}: {allowed}")
+    return rows
 
 
 def _order(path: Path, names: list[str]) -> dict[str, str]:

@@ -41,7 +41,7 @@ class SiteTable(TableWithSamples):
 def site_digests(table: Mapping[str, Any], node: str, nodes: Sequence[str]) -> dict[str, str]:
     """The digest of a node's name and files as "all", and of its training files as "training". Raises ConfigError."""
     if is_per_rank(table):
-        digest = samples_of(table).digest()
+        digest = samples_of(table).digest(table, node)
         return {"all": combined([node, digest]), "training": digest}
     by_key: dict[str, list[str]] = {key: [] for key in FILE_KEYS}
     for key, parts in by_key.items():

@@ -32,11 +32,11 @@ def load(samples, **keys):
 def test_a_share_is_not_copied_into_memory(dtype, order):
     samples = share(dtype, order)
     converted = arrays.checked_samples({"X": samples.X, "y": samples.y})
-    assert samples.digest() == arrays.digest(arrays.by_name(converted))
+    assert samples.digest({}, "0") == arrays.digest(arrays.by_name(converted))
     load(samples)  # imports
     tracemalloc.start()
     try:
-        samples.digest()
+        samples.digest({}, "0")
         load(samples, scale="standard")
         peak = tracemalloc.get_traced_memory()[1]
     finally:
@@ -58,4 +58,4 @@ def test_a_missing_value_is_located():
     samples = share()
     samples.X[1500, 7] = np.nan
     with pytest.raises(DataError, match=r"X\[1500, 7\] is nan"):
-        samples.read()
+        samples.read({}, "0")

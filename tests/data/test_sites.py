@@ -172,7 +172,7 @@ def test_true_is_one_label_however_it_is_written(last: str, classes: tuple[Any, 
 
 @pytest.mark.parametrize(
     ("values", "message"),
-    [(("0.0", "1.0"), '"0" in 0.csv and "0.0" in 2.csv'), (("no", "yes"), "no, yes in 2.csv, and no other site")],
+    [(("0.00", "1.00"), '"0" in 0.csv and "0.00" in 2.csv'), (("no", "yes"), "no, yes in 2.csv, and no other site")],
 )
 def test_categories_in_other_words_are_reported(values: tuple[str, str], message: str) -> None:
     texts = [f"s,label\n{a},0\n{b},1\n" for a, b in ("01", "01", values)]

@@ -24,6 +24,12 @@ def test_every_rank_brings_its_samples(tmp_path, monkeypatch):
     assert status == 0, err
 
 
+def test_every_rank_brings_a_frame(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    status, _, err = mpirun(3, str(Path(__file__).with_name("own_frames.py")), seconds=240)
+    assert status == 0, err
+
+
 @pytest.mark.parametrize(
     "keys, message",
     [
