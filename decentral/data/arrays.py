@@ -87,5 +87,5 @@ def _check_numeric(frame: Any, names: list[Any]) -> None:
     """Raise DataError if one of these columns of a frame does not hold numbers."""
     kinds = {name: as_array(frame[name]).dtype for name in names}
     if bad := [f'the column "{name}" of X has type {kind}' for name, kind in kinds.items() if kind.kind not in "iufb"]:
-        how = 'to have text encoded, give a frame with its labels, as in data = {"X": frame, "label": "…"}'
+        how = "to have text encoded, give a pandas frame"
         raise DataError(f"data: {'; '.join(bad)}: all features must be numbers; {how}")

@@ -134,29 +134,19 @@ def boolean_inputs(frame: Any) -> tuple[dict[str, Any], ...]:
     return ()
 
 
-def is_text(column: Any) -> bool:
+def numerals(column: Any) -> list[str]:
+    """Return the distinct values of a column of a text type if all spell numbers, and otherwise none.
+
+    A marker such as "?" makes pandas read numbers as text, so a column that has one does not count.
+    """
     from pandas.api.types import infer_dtype
 
-    return bool(infer_dtype(column) == "string")
-
-
-def numerals(column: Any) -> list[str]:
-    """Return the distinct values of a column of a text type if all spell numbers, and otherwise none."""
-    if not is_text(column):
+    if infer_dtype(column) != "string":
         return []
-    values = [value for value in column.dropna().unique() if value.strip().lower() not in MISSING]
+    values = list(column.dropna().unique())
     if all(map(is_number, values)):
         return values
     return []
-
-
-def keep_numerals(frame: Any, position: int) -> bool:
-    """Prepare a column of `numerals` for data.categorical, where only empty cells are missing. Return whether it is one."""
-    column = frame.iloc[:, position]
-    values = numerals(column)
-    if values:
-        frame.isetitem(position, column.where(column.isin(values)).array)
-    return bool(values)
 
 
 def has_numbered_categories(column: Any) -> bool:
@@ -189,7 +179,7 @@ class FrameTable(Table):
         self.first = header_of(frame)
         columns = [column for _, column in frame.items()]
         categories = frozenset(c for c, column in enumerate(columns) if has_numbered_categories(column))
-        strings = frozenset(c for c, column in enumerate(columns) if is_text(column))
+        strings = frozenset(c for c, column in enumerate(columns) if numerals(column))
         self.frame = Frame(categories=categories, strings=strings)
 
     def rows(self) -> Iterator[Row]:

@@ -99,12 +99,13 @@ class RankSamples:
             label = data_frames.name_of(table["label"])
         else:
             frame, label = data_frames.with_column(frame, self.y, "y", "y")
+            frame[label] = frame[label].mask(frame[label].isin(["nan"]))  # what NumPy makes of NaN among text
         header = data_frames.header_of(frame)
         if label in header:
             position = header.index(label)
             if frame.dtypes.iloc[position] == np.bool_:  # the classes 0 and 1, as of an array
                 frame.isetitem(position, frame.iloc[:, position].to_numpy(int))
-            elif data_frames.keep_numerals(frame, position):
+            elif data_frames.numerals(frame.iloc[:, position]):
                 categorical.append(label)
         return read_site_table(
             data_frames.FrameTable(frame, name_of_share(agent)),

@@ -108,7 +108,7 @@ def _save_arrays(table: dict[str, Any], out: Path) -> dict[str, Any]:
 
 
 def _declare_categories(frame: Any, table: dict[str, Any]) -> list[str]:
-    """Return the features of a categorical or text type that a CSV file would turn into numbers, and prepare their cells."""
+    """Return the features of a categorical or text type that a CSV file would turn into numbers."""
     settled = [table["label"], table.get("group"), "agent", *table.get("drop", []), *table.get("categorical", [])]
     typed = []
     for position, name in enumerate(map(name_of, frame.columns)):
@@ -120,7 +120,7 @@ def _declare_categories(frame: Any, table: dict[str, Any]) -> list[str]:
             typed.append(name)
         elif too_many_values(len(values), len(frame)):
             log.warning(f'data: the text column "{name}" has {len(values)} distinct numbers, and is read as numbers')
-        elif data_frames.keep_numerals(frame, position):
+        elif values:
             log.warning(
                 f'data: the column "{name}" has a text type, so it is one-hot encoded; if it holds quantities, '
                 "give it a numeric type"

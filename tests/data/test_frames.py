@@ -11,7 +11,7 @@ from decentral.errors import DataError
 
 pytestmark = pytest.mark.core
 
-FRAME = pd.DataFrame({"label": [0.5, np.nan, 2.5, 3.0], "group": [1, 0, 1, 1], 3: ["01", "2", "NA", "2"]})
+FRAME = pd.DataFrame({"label": [0.5, np.nan, 2.5, 3.0], "group": [1, 0, 1, 1], 3: ["01", "2", None, "2"]})
 FRAME.index = [9, 4, 4, 0]
 Y = pd.Series([0.5, 1.5, 2.5, 3.5])
 
@@ -41,6 +41,17 @@ def test_keys_apply_beside_y(per_rank, keys, columns, X):
     found = dataset({"X": frame, "y": Y, "per_rank": per_rank, **keys})
     assert list(found.columns) == columns and found.X.tolist() == X
     assert found.y[[0, -1]].tolist() == [0.5, 3.5] and frame.equals(FRAME)
+
+
+@pytest.mark.parametrize("per_rank", [False, True])
+def test_numbers_that_a_marker_has_made_text_stay_numbers(per_rank):
+    data = {"X": pd.DataFrame({"bmi": ["20", "?", "22", "27"]}), "y": Y, "missing": "fill", "per_rank": per_rank}
+    assert dataset(data).X.ravel().tolist() == [20, 23, 22, 27]
+
+
+def test_text_labels_with_a_gap_stay_text():
+    data = {"X": FRAME[["group"]], "y": pd.Series(["1", np.nan, "2", "1"]), "missing": "drop"}
+    assert dataset(data | {"per_rank": True}).classes == ("1", "2")
 
 
 def test_text_with_many_numbers_is_not_one_hot_encoded():

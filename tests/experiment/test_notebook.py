@@ -231,7 +231,7 @@ def test_a_stopped_run_goes_on(data: tuple[Any, Any], monkeypatch: pytest.Monkey
         ({"algorithm": "LEAD"}, 'did you mean "lead"'),
         ({"algorithm": "extra", "compressor": "quantize:8"}, "EXTRA sends uncompressed vectors"),
         ({"data": pandas.DataFrame({"x": [1.0, 2.0], "bought": [0, 1]})}, "name its label column"),
-        ({"data": (pandas.DataFrame({"x": ["a", "b"]}), [0, 1, 1])}, 'the column "x" of X has type'),
+        ({"data": (pandas.DataFrame({"x": ["a", "b"]}), [0, 1, 1])}, "y has shape .3,.; X has 2 rows"),
     ],
 )
 def test_what_is_wrong_is_said(keys: dict[str, Any], sentence: str, tmp_path: Path) -> None:
