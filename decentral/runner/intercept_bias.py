@@ -67,10 +67,8 @@ def _mean_residuals(problem: Any, hood: Neighborhood, x: Array) -> Array:
     agents = hood.graph.n_agents
     mean = hood.sum(hood.take(x).sum(axis=0, dtype=np.float64)) / agents
     coefficients = mean.reshape(-1, problem.X.shape[1]).astype(problem.X.dtype)
-    if hood.device is not None:
-        coefficients = hood.device.give(coefficients)
-    scores = hood.take(problem.X @ coefficients.T).astype(np.float64)
-    labels = hood.take(problem.y)[:, None]
+    scores = (problem.X @ coefficients.T).astype(np.float64)
+    labels = problem.y[:, None]
     if problem.targets == "classes":
         residuals = softmax(scores) - (labels == np.arange(problem.classes))
     elif problem.targets == "signs":
