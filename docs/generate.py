@@ -344,7 +344,8 @@ def configuration() -> Iterator[str]:
         meanings.functions("split", data.SPLITS, ["dataset", "agents", "seed"]),
     ]
 
-    yield from ["## `[problem]`", meanings.items("problem", [Key("name"), *fields(problems.nonsmooth.Nonsmooth)])]
+    shared = [Key("name"), Key("precondition"), *fields(problems.nonsmooth.Nonsmooth)]
+    yield from ["## `[problem]`", meanings.items("problem", shared)]
     yield from meanings.components("problem", problems, problem_keys)
     yield from ["## `[algorithm]`", meanings.items("algorithm", [Key("name"), Key("label"), Key("estimator")])]
     yield (

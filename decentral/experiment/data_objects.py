@@ -10,10 +10,8 @@ from typing import Any
 
 import numpy as np
 
-from decentral import logs
 from decentral.data import data_frames, decoding, sparse
 from decentral.data.arrays import as_array, by_name, checked_samples, digest
-from decentral.data.columns import too_many_values
 from decentral.data.data_frames import name_of, names_of
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.sites import is_per_agent
@@ -22,7 +20,6 @@ from decentral.experiment.object_files import write_once
 from decentral.experiment.paths import expanded
 from decentral.storage.folder import save_arrays, write_text
 
-log = logs.Logger(__name__, stderr=True)
 ARRAYS = ("X", "y", "agent", "group")
 
 
@@ -108,23 +105,13 @@ def _save_arrays(table: dict[str, Any], out: Path) -> dict[str, Any]:
 
 
 def _declare_categories(frame: Any, table: dict[str, Any]) -> list[str]:
-    """Return the features of a categorical or text type that a CSV file would turn into numbers."""
+    """Return the features of a categorical type that a CSV file would turn into numbers."""
     settled = [table["label"], table.get("group"), "agent", *table.get("drop", []), *table.get("categorical", [])]
     typed = []
     for position, name in enumerate(map(name_of, frame.columns)):
         if name in settled:
             continue
-        column = frame.iloc[:, position]
-        values = data_frames.numerals(column)
-        if data_frames.has_numbered_categories(column):
-            typed.append(name)
-        elif too_many_values(len(values), len(frame)):
-            log.warning(f'data: the text column "{name}" has {len(values)} distinct numbers, and is read as numbers')
-        elif values:
-            log.warning(
-                f'data: the column "{name}" has a text type, so it is one-hot encoded; if it holds quantities, '
-                "give it a numeric type"
-            )
+        if data_frames.has_numbered_categories(frame.iloc[:, position]):
             typed.append(name)
     return typed
 

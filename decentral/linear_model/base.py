@@ -17,6 +17,7 @@ import numpy as np
 
 from decentral import algorithms, logs
 from decentral.data import duplicates, sparse
+from decentral.data.data_frames import is_frame
 from decentral.data.new_rows import encode
 from decentral.errors import DecentralError, EstimatorError, RunWarning, listed
 from decentral.experiment.from_python import configure
@@ -35,6 +36,13 @@ COMPRESSOR = "quantize:8"
 TOLERANCE = 1e-7
 MAX_ROUNDS = 10_000
 GRADIENT = "grad_norm_sq_worst"
+EQUIVALENTS = {
+    "a number of rounds": 'choose a method that converges to the optimum, such as "lead"',
+    "data.drop": "use X.drop(columns=…)",
+    "data.categorical": 'give the column the dtype "category"',
+    "data.missing": 'leave out these rows, or rename text such as "NA" or "?" with X.replace(…)',
+}
+"""What the user of an estimator does if an error message advises a configuration key."""
 
 
 @dataclass(frozen=True)
@@ -42,16 +50,13 @@ class Solution:
     """The result of a run.
 
     Attributes:
-        names, coef, intercept: As in `Coefficients`.
-        inputs: How the columns of a frame were encoded, as in `Dataset.inputs`.
+        coef, intercept: As in `Coefficients`.
         gradient_norm: The largest norm of the objective's gradient at any agent's final model.
         warnings: Those of the run that concern the user's data.
     """
 
-    names: list[str]
     coef: Array
     intercept: Array | float
-    inputs: list[dict[str, Any]]
     rounds: int
     has_converged: bool
     gradient_norm: float
@@ -143,13 +148,11 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             _raise_if_interrupted(outcome)
             solution = Solution(**ranks.share(lambda: _read_solution(outcome)))
 
-        self._inputs = solution.inputs
-        self.n_features_in_ = share.X.shape[1]
-        self.coef_names_ = np.array(solution.names, object)
+        self._inputs = share.inputs
+        self.n_features_in_ = share.columns
+        self.coef_names_ = np.array(share.feature_names, object)
         if share.names:
             self.feature_names_in_ = np.array(share.names, object)
-            if not samples.is_frame(share.X):
-                self.coef_names_ = self.feature_names_in_.copy()
         self.n_iter_ = np.array([solution.rounds], np.int32)
         self._warn(solution, share)
         return solution
@@ -200,11 +203,11 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         with _as_estimator_error():
             X = self._with_fitted_columns(X)
             if self._inputs:
-                if samples.is_frame(X):
+                if is_frame(X):
                     samples.features(X)  # Refuses missing values, as `fit` does.
                 X = encode(X, self._inputs)
             X = samples.features(X)
-        if samples.is_frame(X):
+        if is_frame(X):
             raise EstimatorError("X has text or categories, and the model was fitted to numbers: give the same dtypes")
         if X.shape[1] != self.coef_.shape[-1]:
             raise EstimatorError(
@@ -233,10 +236,9 @@ def _as_estimator_error() -> Iterator[None]:
         raise
     except DecentralError as error:
         message = str(error)
-        if "data.drop" in message or "data.categorical" in message:
-            message += (
-                '. In a frame, use X.drop(columns=…) for data.drop, and the dtype "category" for data.categorical'
-            )
+        for key, equivalent in EQUIVALENTS.items():
+            if key in str(error):
+                message += f". In place of {key}, {equivalent}"
         raise EstimatorError(message) from None
 
 
@@ -255,10 +257,8 @@ def _read_solution(outcome: Outcome) -> dict[str, Any]:
     model = coefficients(outcome)
     record = outcome.run_record
     solution = Solution(
-        names=model.names,
         coef=model.coef,
         intercept=model.intercept,
-        inputs=list(record.data.inputs),
         rounds=outcome.rounds,
         has_converged=outcome.status == "target",
         gradient_norm=math.sqrt(outcome.row[GRADIENT]),

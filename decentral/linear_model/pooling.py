@@ -1,4 +1,4 @@
-"""What the ranks of a fit must agree on: the parameters, the columns, and how the rows are stored."""
+"""What the ranks of a fit must agree on: the parameters, the columns, the classes, and how the rows are stored."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import sparse
+from decentral.data import Dataset, lazy, sites, sparse
+from decentral.data.data_frames import is_frame
+from decentral.data.rank_samples import RankSamples, TableWithSamples
 from decentral.errors import EstimatorError, listed
-from decentral.linear_model import samples
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.coordinates import MOST_ROTATED
 
@@ -28,14 +29,20 @@ class Share:
     """The samples of this rank, in the form that all ranks have.
 
     Attributes:
-        X: An array, a sparse matrix, or a frame with text or categories.
-        names: The names of the columns of X, or [].
+        X: The features, as an array or a sparse matrix.
         total_rows: The number of rows on all ranks.
+        columns: The number of columns that the user gave.
+        names: Their names, or [].
+        inputs: If some have text or categories, how each was encoded, as in `Dataset.inputs`.
+        feature_names: The name of each column of X.
     """
 
     X: Any
-    names: list[str]
     total_rows: int
+    columns: int
+    names: list[str]
+    inputs: tuple[dict[str, Any], ...]
+    feature_names: list[str]
 
 
 def require_same_parameters(parameters: Mapping[str, Any], ranks: Ranks) -> None:
@@ -66,24 +73,44 @@ def _described(value: Any) -> str:
 
 def share_of(X: Any, names: list[str], ranks: Ranks) -> Share:
     """Bring the result of `samples.features` into the columns of rank 0, and into a common form. COLLECTIVE."""
-    own = {"shape": X.shape, "names": names, "is_frame": samples.is_frame(X), "is_sparse": sparse.is_sparse(X)}
+    own = {"shape": X.shape, "names": names, "is_frame": is_frame(X), "is_sparse": sparse.is_sparse(X)}
     of_ranks = ranks.all_gather(own)
     _require_same_columns(of_ranks)
     common_names = of_ranks[0]["names"]
-    X = in_order(X, names, common_names)
+    X = _in_order(X, names, common_names)
     if sparse.is_sparse(X):
         largest = max(other["shape"][0] for other in of_ranks) * X.shape[1]
         is_small = X.shape[1] < MOST_ROTATED and largest <= MOST_DENSE_ENTRIES
         if is_small or not all(other["is_sparse"] for other in of_ranks):
             X = X.toarray()
-    return Share(X, common_names, sum(other["shape"][0] for other in of_ranks))
+    total_rows = sum(other["shape"][0] for other in of_ranks)
+    columns = X.shape[1]
+    feature_names = common_names or [f"x{position}" for position in range(columns)]
+    if not any(other["is_frame"] for other in of_ranks):
+        return Share(X, total_rows, columns, common_names, (), feature_names)
+    encoded = _encoded(X, feature_names, ranks)
+    return Share(lazy.loaded(encoded.X), total_rows, columns, common_names, encoded.inputs, list(encoded.columns))
 
 
-def in_order(X: Any, names: list[str], wanted: list[str]) -> Any:
+def _encoded(X: Any, names: list[str], ranks: Ranks) -> Dataset:
+    """One-hot encode text and categories as the files of sites are, with the values of all ranks. COLLECTIVE."""
+    import pandas
+
+    if sparse.is_sparse(X):
+        X = X.toarray()
+    frame = pandas.DataFrame(X).set_axis(names, axis=1)
+    table = {"name": "file", "per_rank": True, "regression": True}
+    with_samples = TableWithSamples(table, RankSamples(frame, np.zeros(len(frame))))
+    agents = {rank: str(rank) for rank in range(ranks.size)}
+    dataset, _ = sites.load(with_samples, agents, [ranks.rank], ranks.gather)
+    return dataset
+
+
+def _in_order(X: Any, names: list[str], wanted: list[str]) -> Any:
     """Return the columns of X, which have these names, in the wanted order."""
     if names == wanted:
         return X
-    if samples.is_frame(X):
+    if is_frame(X):
         return X[wanted]
     position = {name: number for number, name in enumerate(names)}
     return X[:, [position[name] for name in wanted]]
@@ -106,10 +133,6 @@ def _require_same_columns(of_ranks: list[dict[str, Any]]) -> None:
             raise EstimatorError(
                 f"X has {first['shape'][1]} columns on rank 0 and {other['shape'][1]} on rank {rank}: "
                 "give all ranks the same columns"
-            )
-        if first["is_frame"] != other["is_frame"]:
-            raise EstimatorError(
-                f"X has text or categories on only one of ranks 0 and {rank}: give each column the same dtype on all ranks"
             )
 
 

@@ -8,13 +8,10 @@ from typing import Any
 import numpy as np
 
 from decentral.data import sparse
+from decentral.data.data_frames import is_frame
 from decentral.errors import EstimatorError
 from decentral.linear_model.scikit_learn import DataConversionWarning
 from decentral.state import Array
-
-
-def is_frame(X: Any) -> bool:
-    return hasattr(X, "to_csv") and X.ndim == 2
 
 
 def column_names(X: Any) -> list[str]:

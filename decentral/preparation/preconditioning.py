@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from decentral import logs, problems
 from decentral.data import agreement, lazy, partition, sparse
 from decentral.data.site_summaries import InBatches
+from decentral.errors import DataError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, has_free_intercept
 from decentral.neighborhood.ranks import Ranks
@@ -79,6 +80,8 @@ def _coordinates(e: Experiment, rows: Mapping[int, Array], ranks: Ranks) -> Coor
         center[:-1] = mean[:-1]
         penalty[-1] = 0.0
     hessian = problems.load(e.problem["name"]).largest_curvature * _second_moments(correlation, size, mean - center)
+    if not np.isfinite(hessian).all():
+        raise DataError("the squares of a feature overflow: divide its column by a large number")
     return Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty).arrays()))
 
 

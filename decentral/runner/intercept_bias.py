@@ -32,7 +32,10 @@ def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
         return []
     intercept = experiment.data.get("intercept", False)
     if intercept is True:
-        residuals = _penalty_slopes(problem, hood, x)
+        if setup.coordinates is None:
+            residuals = _penalty_slopes(problem, hood, x)
+        else:  # No single coordinate is the intercept.
+            residuals = _mean_residuals(problem, hood, x)
         cause = "the penalty also shrinks the intercept"
         remedy = 'data.intercept = "free" exempts it from the penalty'
     elif not intercept and experiment.data.get("scale") == "standard":

@@ -372,20 +372,20 @@ class Output:
                 mean = self.metrics.shared.final_mean(x, ending.round)
             mean = self._in_original_coordinates(mean)
         self.metrics.shared.forget_mean()
-        model_norm = None
-        if x is not None and status == "target":
-            with self.overhead.counting("storage"):
-                model_norm = final.norm_of_mean(x, hood)
-        if x is not None:
-            x = self._in_original_coordinates(x)
         models: Array | npz.Stream | None
         statistics: Array | npz.Stream | None
         if mean is not None and keeps_only_mean:
             models, statistics = mean, self._mean_statistics()
             self.record.final = "mean"
         else:
-            models = self._gathered(x)
+            models = None
+            if x is not None:
+                models = self._gathered(self._in_original_coordinates(x))
             statistics = self._gathered(self.statistics)
+        model_norm = None
+        if x is not None and status == "target":
+            with self.overhead.counting("storage"):
+                model_norm = final.norm_of_mean(x, hood)
         if x is not None and status in DONE:
             self.warnings += self._warn_of_other_mean(x)
             with self.overhead.counting("storage"):

@@ -30,7 +30,11 @@ def dataset(data):
 @pytest.mark.parametrize(
     ("keys", "columns", "X"),
     [
-        ({"missing": "drop"}, ["label", "group", "column 3=01", "column 3=2"], [[0.5, 1, 1, 0], [3, 1, 0, 1]]),
+        (
+            {"missing": "drop", "categorical": 3},
+            ["label", "group", "column 3=01", "column 3=2"],
+            [[0.5, 1, 1, 0], [3, 1, 0, 1]],
+        ),
         ({"missing": "fill", "drop": [3]}, ["label", "group"], [[0.5, 1], [2, 0], [2.5, 1], [3, 1]]),
         ({"drop": ["label", 3]}, ["group"], [[1], [0], [1], [1]]),
         ({"drop": ["label", 3], "categorical": "group"}, ["group=0", "group=1"], [[0, 1], [1, 0], [0, 1], [0, 1]]),

@@ -106,6 +106,8 @@ def test_max_iter_and_tol_count_rounds():
         ({"algorithm": "nids", "compressor": "top-k:3"}, FRAME, "compress"),
         ({"standardize": True, "fit_intercept": False}, FRAME, "needs fit_intercept"),
         ({}, FRAME.assign(ward=FRAME.ward.where(FRAME.index != 5)), '"ward" of X contains NaN'),
+        ({"algorithm": "d-psgd"}, FRAME, "choose a method that converges"),
+        ({}, FRAME.assign(age=1e200 * FRAME.age), "overflow"),
         ({}, FRAME.assign(day=pd.Timestamp(0)), '"day" of X has times'),
         ({}, FRAME.assign(name=[f"p{i}" for i in FRAME.index]), r"X.drop\(columns"),
     ],
