@@ -32,7 +32,8 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             `coef_` is in the units of the original columns in either case.
         graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
             agents in a single process.
-        algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is SAGA unless the table names another.
+        algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is
+            SAGA unless the table names another.
         compressor: The compressor of the messages.
         ranks: An mpi4py communicator whose ranks fit the model. By default, all ranks that the launcher started.
 
