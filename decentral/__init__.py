@@ -15,7 +15,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from decentral import _compat, launcher  # noqa: F401  scripts use decentral.launcher.local_rank()
+from decentral import launcher  # noqa: F401  scripts use decentral.launcher.local_rank()
+from decentral._compat.imports import MOVED as _MOVED
 from decentral._version import __version__
 
 __all__ = [
@@ -30,11 +31,11 @@ _MODULES = {
     "experiment.from_python": ("configure",),
     "graph": ("Graph",),
     "loop": ("Setup", "rounds"),
-    "report.tidy": ("results",),
+    "report.tables.tidy": ("results",),
     "runner": ("Outcome", "run"),
-    "runner.linear_model": ("Coefficients", "coefficients"),
-    "runner.model_export": ("export",),
-    "runner.prediction": ("predict",),
+    "runner.models.linear_model": ("Coefficients", "coefficients"),
+    "runner.models.model_export": ("export",),
+    "runner.models.prediction": ("predict",),
     "preparation.prepare": ("setup",),
     "study.tuning": ("tune",),
     "testing": ("check_algorithm", "check_compressor", "check_problem", "check_properties"),
@@ -50,11 +51,11 @@ if TYPE_CHECKING:
     from decentral.graph import Graph, mixing
     from decentral.loop import Setup, rounds
     from decentral.preparation.prepare import setup
-    from decentral.report.tidy import results
+    from decentral.report.tables.tidy import results
     from decentral.runner import Outcome, run
-    from decentral.runner.linear_model import Coefficients, coefficients
-    from decentral.runner.model_export import export
-    from decentral.runner.prediction import predict
+    from decentral.runner.models.linear_model import Coefficients, coefficients
+    from decentral.runner.models.model_export import export
+    from decentral.runner.models.prediction import predict
     from decentral.study.tuning import tune
     from decentral.testing import check_algorithm, check_compressor, check_problem, check_properties
 else:
@@ -64,7 +65,7 @@ else:
         for module, names in _MODULES.items():
             if name in names:
                 return getattr(import_module(f"decentral.{module}"), name)
-        if name in (*_PACKAGES, *_MODULES, *_compat.MOVED):
+        if name in (*_PACKAGES, *_MODULES, *_MOVED):
             return import_module(f"decentral.{name}")
         raise AttributeError(f"module 'decentral' has no attribute {name!r}")
 

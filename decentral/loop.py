@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
@@ -28,27 +28,25 @@ from decentral.algorithms.abilities import (
 )
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
+from decentral.algorithms.choice import Choice
+from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
 from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
-from decentral.experiment.choice import Choice
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import NeuralProblem
-from decentral.state import Agents, Array, aligned_copy, drop_later_fields, rows, rows_of
-from decentral.storage.run_record import UNLIMITED
+from decentral.state import Agents, Array, aligned_copy, rows
 
 if TYPE_CHECKING:
     from decentral.algorithms.base import Algorithm
     from decentral.algorithms.facts import Facts
+    from decentral.algorithms.run_length import ResolvedRun
     from decentral.estimators import Oracle
-    from decentral.experiment.assembly import Data
-    from decentral.experiment.resolved import ResolvedRun
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
     from decentral.problems.coordinates import Coordinates
-    from decentral.storage.checkpoint import Checkpoint
 
 
 @dataclass(eq=False)
@@ -63,7 +61,7 @@ class Setup:
         rounds: Number of rounds to run, or None for no limit.
         facts: Constants of the problem and the graph, equal on all ranks.
         problem: The local losses, on the CPU even if the run uses a GPU. Defaults to the oracle's problem.
-        data: The dataset and its partition, or None if the problem generates its own data.
+        data: The dataset and its partition, or None if the problem generates its own data. `rounds` does not read it.
         placement: The rank of each agent, shape (N,).
         f_star: The optimal value F*, or None if it is unknown.
         parameters: The hyperparameters that `decentral.setup` chose, as recorded in run.json.
@@ -85,7 +83,7 @@ class Setup:
     rounds: int | None = None
     facts: Facts | None = None
     problem: Problem = None  # type: ignore[assignment]
-    data: Data | None = None
+    data: Any = None
     placement: Array | None = None
     f_star: float | None = None
     parameters: dict[str, Any] = field(default_factory=dict)
@@ -120,7 +118,8 @@ class Setup:
         """With problem.precondition, the coordinates of the states. Their `to_original` gives the weights of the features."""
         if self.data is None:
             return None
-        return self.data.coordinates
+        coordinates: Coordinates | None = self.data.coordinates
+        return coordinates
 
     @property
     def plan(self) -> str:
@@ -173,8 +172,20 @@ class Setup:
         return self.hood.mixing
 
 
+class SavedState(Protocol):
+    """What `rounds` needs of a checkpoint. `storage.checkpoint.Checkpoint` explains the attributes."""
+
+    round: int
+    arrays: dict[str, Any]
+    evaluations: Array
+    step_size: float
+
+    def restore(self, state: Any, hood: Neighborhood) -> None:
+        """Copy this rank's rows into the state, and restore the traffic counters."""
+
+
 def rounds(
-    setup: Setup, count: int | None = None, checkpoint: Checkpoint | None = None, *, complete: bool = True
+    setup: Setup, count: int | None = None, checkpoint: SavedState | None = None, *, complete: bool = True
 ) -> Iterator[tuple[int, Any]]:
     """Iterate over the rounds of a method. Collective under MPI: all ranks must iterate together.
 
@@ -232,7 +243,7 @@ def rounds(
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
     if checkpoint is not None:
         begun = 0 if checkpoint.arrays else oracle.evaluations
-        _restore(state, checkpoint, hood)
+        checkpoint.restore(state, hood)
         k, oracle.evaluations[...] = checkpoint.round, checkpoint.evaluations[hood.agents] + begun
         if checkpoint.step_size:  # The schedule has changed.
             last_step = _scheduled(setup.method, schedule, max(k - 1, setup.first))
@@ -283,44 +294,3 @@ def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Or
         oracle.evaluations[asleep] = evaluations
 
     return undo
-
-
-def _restore(state: Any, checkpoint: Checkpoint, hood: Neighborhood) -> None:
-    """Copy this rank's rows of a checkpoint into the state, and restore the traffic counters."""
-    if checkpoint.kinds:
-        drop_later_fields(state, checkpoint.kinds)
-    if checkpoint.kinds and (needed := {name for name, *_ in rows(state)}) != checkpoint.kinds.keys():
-        has, needs = (", ".join(sorted(names)) for names in (checkpoint.kinds, needed))
-        raise checkpoint.unusable(
-            f"has the state of an older version of this method: it holds {has}, and the method needs {needs}"
-        )
-    index = {
-        "agents": hood.agents,
-        "known": hood.known,
-        "arcs": hood.arcs,
-        "samples": rows_of(hood.agents, checkpoint.sizes),
-    }
-    restored: list[Array] = []
-    for name, kind in checkpoint.kinds.items():
-        *path, last = name.split(".")
-        owner = state
-        for part in path:
-            owner = getattr(owner, part)
-        spare = getattr(owner, last)
-        if hood.device is not None or any(np.may_share_memory(spare, other) for other in restored):
-            spare = None
-        setattr(owner, last, None)  # A device frees the old array before it gets the new one.
-        restored.append(checkpoint.read(name, index[kind], spare, hood.device))
-        setattr(owner, last, restored[-1])
-    if checkpoint.arrays:  # Without them the method restarts, and what its `init` has sent counts.
-        hood.count_from()
-    hood.vectors += checkpoint.vectors
-    if hood.rank == 0:  # the totals are sums over the ranks, so only one rank continues them
-        hood.count_from(
-            hood.wire_bytes + checkpoint.wire_bytes,
-            hood.ideal_bits + checkpoint.ideal_bits,
-            hood.vectors,
-            hood.sent + checkpoint.transport_bytes,
-            checkpoint.saturated,
-            hood.down_bytes + checkpoint.down_bytes,
-        )

@@ -25,10 +25,10 @@ from typing import Any, TypeVar
 import numpy as np
 
 from decentral.errors import ConfigError, DecentralError, unknown
-from decentral.report.figures import render
-from decentral.report.rows import quartiles
-from decentral.report.runs import Run, read_runs, title_of
-from decentral.report.tidy import spent
+from decentral.report.drawing.figures import render
+from decentral.report.reading.runs import Run, read_runs, title_of
+from decentral.report.tables.rows import quartiles
+from decentral.report.tables.tidy import spent
 from decentral.study import load
 
 RESULTS = Path(__file__).resolve().parent

@@ -279,8 +279,9 @@ class Gossip:
     def pull(self, s: GossipState, x: Agents, dual: Agents, k: int, hood: Neighborhood) -> None:
         """Apply exchange k, which has been received, to the model and the dual variable: (8) and (9)."""
         columns = columns_of_part(x.shape[1], self.parts, k)
-        arcs = hood.ptr, hood.head, hood.weights, hood.masses
-        passes.pull(s.xh, s.gains, *arcs, dual, s.b, x, self.mixing, self.has_penalty, s.exponents, columns)
+        known = passes.Replicas(s.xh, s.gains, s.exponents)
+        arcs = passes.Arcs(hood.ptr, hood.head, hood.weights, hood.masses)
+        passes.pull(known, arcs, dual, s.b, x, self.mixing, self.has_penalty, columns)
 
 
 def label_with(optimizer: str) -> str:

@@ -11,23 +11,23 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any
 
-from decentral import problems
 from decentral.algorithms.abilities import exchanges_mean, is_isolated
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import LeadFamily
 from decentral.algorithms.parts import parts_of
+from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.stability import typical_variance
 from decentral.autotune import constants as c
 from decentral.autotune import surrogate
 from decentral.autotune.search import biased_gossip
 from decentral.errors import counted
 from decentral.estimators import LOCAL
+from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.problems.consensus import Consensus
 from decentral.problems.quadratic import Quadratic
-from decentral.storage.run_record import UNLIMITED
 
 STEP = "step_size"
 REFERENCE = "reference_step"
@@ -324,7 +324,7 @@ def tuned_steps(method: Any, facts: Facts) -> int:
 
 def is_small(setup: Setup, facts: Facts) -> bool:
     """Return whether long trials are affordable. The size of a task's model says little about the cost of its gradient."""
-    is_task = problems.kind_of(setup.problem).is_task
+    is_task = kind_of(setup.problem).is_task
     return not is_task and facts.agents <= c.MAX_AGENTS and facts.agents * facts.d <= MAX_MODEL_ENTRIES
 
 

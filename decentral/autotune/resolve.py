@@ -13,9 +13,11 @@ from itertools import islice
 from typing import Any
 
 from decentral import compressors, logs
+from decentral._compat.run_records import former_parameters
 from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
+from decentral.algorithms.choice import Choice, Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm_cc import LTADMMCC, unused_keys
 from decentral.algorithms.lt_admm_cc_values import warn_of_plain_update
@@ -28,7 +30,6 @@ from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
 from decentral.estimators.svrg import SVRG
 from decentral.experiment import Experiment, auto_rounds
-from decentral.experiment.choice import Choice, Origin, Source
 from decentral.experiment.written import origin_of
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
@@ -36,7 +37,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.registry.sources import is_reference
 from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.upgrade import former_parameters
 
 log = logs.Logger(__name__)
 COMPONENTS = ("compressor", "estimator")

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from decentral import logs
 from decentral.algorithms.base import is_auto
+from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, step_sizes
 from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR
@@ -29,7 +30,6 @@ from decentral.data.lazy import Rows
 from decentral.errors import DivergedError, ProblemError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without_data
-from decentral.experiment.choice import Origin, Source
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem

@@ -28,6 +28,7 @@ import numpy as np
 from decentral import estimators
 from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
+from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import LeadFamily
 from decentral.algorithms.lt_admm_cc import LTADMMCC
@@ -44,7 +45,6 @@ from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.steps import has_kernel
 from decentral.estimators.svrg import rounds_per_pass
 from decentral.experiment import auto_rounds
-from decentral.experiment.choice import Origin, Source
 from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5

@@ -8,7 +8,7 @@ from decentral import algorithms
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, load
 from decentral.experiment.parsing import read
-from decentral.report.runs import find_runs
+from decentral.report.reading.runs import find_runs
 from decentral.storage.recorder import bibtex, references
 from decentral.storage.records import read_run_record
 from decentral.study import grid

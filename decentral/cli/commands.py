@@ -164,8 +164,8 @@ def _tune_study(options: Namespace) -> int:
     from decentral.cli import studies
     from decentral.cli.printing import Printer
     from decentral.neighborhood.ranks import interruptible
-    from decentral.report.retuning import study_of
-    from decentral.report.runs import read_runs
+    from decentral.report.reading.retuning import study_of
+    from decentral.report.reading.runs import read_runs
     from decentral.study import grid
     from decentral.study.tuned_study import Search, tune_study, tuned_keys_of
 
@@ -196,7 +196,7 @@ def _one_run(folders: list[Path]) -> Path:
 
 
 def export(options: Namespace) -> None:
-    from decentral.runner import model_export
+    from decentral.runner.models import model_export
 
     folder = _one_run(options.folder)
     if launched_rank() == 0:

@@ -15,7 +15,7 @@ from decentral.launcher import launched_rank
 
 if TYPE_CHECKING:
     from decentral.report import Run
-    from decentral.report.comparison import Comparison
+    from decentral.report.tables.comparison import Comparison
 
 log = logs.Logger(__name__)
 
@@ -63,8 +63,8 @@ def add_shared_arguments(parser: ArgumentParser) -> None:
 
 def timed_runs(options: Namespace) -> list[Run]:
     """Read the runs with the requested modelled time, and report incomplete studies and other versions."""
-    from decentral.report.comparison import priced
-    from decentral.report.runs import other_versions, progress_of, read_runs, unlisted_runs
+    from decentral.report.reading.runs import other_versions, progress_of, read_runs, unlisted_runs
+    from decentral.report.tables.comparison import priced
 
     with logs.listening(logs.to_stderr, mute=launched_rank() > 0):
         for folder in options.folders:
@@ -84,7 +84,7 @@ def timed_runs(options: Namespace) -> list[Run]:
 
 def _print_json(comparisons: list[Comparison]) -> None:
     """Print one JSON object, or a list of them if there are several targets."""
-    from decentral.report.tidy import to_json
+    from decentral.report.tables.tidy import to_json
 
     entries = [to_json(comparison) for comparison in comparisons]
     print(json.dumps(entries if len(entries) > 1 else entries[0], indent=2, ensure_ascii=False, allow_nan=False))
@@ -92,9 +92,9 @@ def _print_json(comparisons: list[Comparison]) -> None:
 
 def _print_csv(comparisons: list[Comparison]) -> None:
     """Print CSV with a row per run and target. The notes go to the standard error."""
-    from decentral.report.runs import maximized
-    from decentral.report.targets import target_text
-    from decentral.report.tidy import by_run, to_csv
+    from decentral.report.reading.runs import maximized
+    from decentral.report.reading.targets import target_text
+    from decentral.report.tables.tidy import by_run, to_csv
 
     parts = [
         {"target": [target_text(one.to, maximized(one.runs))] * len(one.runs)} | by_run(one) for one in comparisons
@@ -106,10 +106,10 @@ def _print_csv(comparisons: list[Comparison]) -> None:
 
 
 def compare(options: Namespace) -> None:
-    from decentral.report.compare import print_comparison
-    from decentral.report.comparison import compared
-    from decentral.report.latex import latex_table
-    from decentral.report.targets import parse_target
+    from decentral.report.reading.targets import parse_target
+    from decentral.report.tables.compare import print_comparison
+    from decentral.report.tables.comparison import compared
+    from decentral.report.tables.latex import latex_table
 
     if not options.latex and (options.methods_as or options.width):
         raise ConfigError("--methods-as and --width require --latex")

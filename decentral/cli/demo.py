@@ -90,9 +90,9 @@ def demo(options: Namespace) -> int:
 
 def _print_result(folders: list[Path], plot: str) -> None:
     """Print the verdict, the line on the plot, the tables, and what the runs recorded."""
-    from decentral.report.compare import print_comparison, print_differences, standard_console
-    from decentral.report.comparison import Kind, compared
-    from decentral.report.verdict import opening
+    from decentral.report.tables.compare import print_comparison, print_differences, standard_console
+    from decentral.report.tables.comparison import Kind, compared
+    from decentral.report.tables.verdict import opening
 
     comparison = compared(folders)
     print(f"{opening(comparison.rows, comparison.to)} {comparison.verdict()}".strip() or "No method reached a target.")

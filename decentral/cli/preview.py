@@ -9,8 +9,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import data, logs
+from decentral._compat.run_records import upgrade
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.lt_admm_cc import unused_keys
+from decentral.algorithms.run_length import ResolvedRun
 from decentral.cli import neural_preview
 from decentral.cli.preview_time import Timing
 from decentral.cli.printing import applying, parameters, title, value_text
@@ -24,7 +26,7 @@ from decentral.experiment import Experiment, TransportTable, marks, parse
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
 from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
-from decentral.experiment.resolved import ResolvedRun, resolve_run
+from decentral.experiment.resolved import resolve_run
 from decentral.experiment.spacing import row_spacing
 from decentral.graph.summary import MIXINGS, card, compared
 from decentral.graph.weights import MixingMatrix
@@ -34,11 +36,10 @@ from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import checks
 from decentral.preparation.prepare import setup
-from decentral.runner import recipe
-from decentral.runner.provenance import constants, provenance
+from decentral.runner.rounds import recipe
+from decentral.runner.rounds.provenance import constants, provenance
 from decentral.state import Array
 from decentral.storage.run_record import Holding, RunRecord
-from decentral.storage.upgrade import upgrade
 from decentral.timing.plan import Plan, Trial, try_rounds
 
 LIBRARIES = 60e6

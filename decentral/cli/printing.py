@@ -11,17 +11,19 @@ from collections import Counter
 from typing import Any
 
 from decentral import estimators, logs
+from decentral._compat.run_records import upgrade
+from decentral.algorithms.run_length import UNLIMITED
 from decentral.errors import counted
 from decentral.experiment import Experiment, marks, shell
 from decentral.experiment.network_tables import NetworkTable, TimeTable
 from decentral.launcher import launched
 from decentral.metrics.names import WORST
-from decentral.runner import Outcome, recipe
-from decentral.runner.linear_model import LINEAR
+from decentral.runner import Outcome
+from decentral.runner.models.linear_model import LINEAR
 from decentral.runner.outcome import Reason
-from decentral.runner.provenance import constants
-from decentral.storage.run_record import UNLIMITED, RunRecord
-from decentral.storage.upgrade import upgrade
+from decentral.runner.rounds import recipe
+from decentral.runner.rounds.provenance import constants
+from decentral.storage.run_record import RunRecord
 from decentral.transport.status import Event, Status, report
 
 LINE_SECONDS = 5

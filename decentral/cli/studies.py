@@ -16,8 +16,8 @@ from decentral.experiment.from_python import graph_table, tables_of
 from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
-from decentral.report.budget import Budget
-from decentral.report.tidy import results
+from decentral.report.reading.budget import Budget
+from decentral.report.tables.tidy import results
 from decentral.storage.recorder import unwritable
 from decentral.study import grid
 from decentral.study.tuned_study import Search, tune_study

@@ -17,13 +17,13 @@ from decentral.cli.printing import duration, value_text
 from decentral.errors import ConfigError
 from decentral.experiment import marks, shell
 from decentral.logs import byte_text
-from decentral.report.compare import WIDTH, number
-from decentral.report.comparison import Comparison, Kind
-from decentral.report.groups import groups, in_words
-from decentral.report.runs import Run
-from decentral.report.targets import target_text
-from decentral.report.tuned import COST_GOALS
-from decentral.runner.resume import done
+from decentral.report.reading.groups import groups, in_words
+from decentral.report.reading.runs import Run
+from decentral.report.reading.targets import target_text
+from decentral.report.reading.tuned import COST_GOALS
+from decentral.report.tables.compare import WIDTH, number
+from decentral.report.tables.comparison import Comparison, Kind
+from decentral.runner.resuming.resume import done
 from decentral.study.grid import Estimate, Planned, Study, estimates, unsettled
 from decentral.study.trials import Tuning
 from decentral.study.tuned_study import TunedStudy

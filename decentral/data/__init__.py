@@ -138,7 +138,7 @@ def _load(
         raw = own.own(name, given.get("params", {}), seed, given.get("regression", False), on_demand)
         source = _Source(raw, "a function of your own")
     elif with_first_reader:
-        from decentral.data import first_reader
+        from decentral._compat import first_reader
 
         source = _Source(
             first_reader.read_file(**given), f"file {Path(given['path']).name}", {"path": str(given["path"])}

@@ -6,7 +6,6 @@ only for sparse data. Large matrices are processed in blocks of rows, and the re
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any
@@ -15,21 +14,18 @@ import numpy as np
 
 from decentral.data import lazy, limits, scratch, spool
 from decentral.errors import DataError
+from decentral.kernels.csr import Sparse as Sparse
+from decentral.kernels.csr import canonical as canonical
+from decentral.kernels.csr import is_sparse as is_sparse
+from decentral.kernels.csr import squared_norms as squared_norms
 from decentral.state import Array
 
-Sparse = Any
-"""A `scipy.sparse.csr_array`."""
 ENTRY = 12
 """Bytes of a stored entry: its value and its column."""
 MAX_DENSE_CELLS = 1 << 25
 """Samples with at most this many cells (rows × features) suit a dense array."""
 FULL = 0.25
 """Samples in which at least this fraction of the cells is stored suit a dense array."""
-
-
-def is_sparse(X: object) -> bool:
-    """Whether X is one of SciPy's sparse arrays or matrices."""
-    return not isinstance(X, np.ndarray) and "scipy.sparse" in sys.modules and sys.modules["scipy.sparse"].issparse(X)
 
 
 def suits_dense(cells: int, entries: int) -> bool:
@@ -62,21 +58,6 @@ def of_frame(X: Any) -> Any:
     if suits_dense(X.size, ptr[-1]):
         return X
     return canonical(csc_array((np.concatenate(values, dtype=np.float64), np.concatenate(rows), ptr), shape=X.shape))
-
-
-def canonical(X: Any) -> Sparse:
-    """Any matrix as sparse samples. X is not changed, and may share its memory with the result."""
-    from scipy.sparse import csr_array
-
-    if not is_sparse(X) or X.dtype != np.float64:
-        X = lazy.loaded(X).astype(np.float64, copy=False)  # before duplicates are added, which may overflow
-    X = csr_array(X)
-    if not X.has_canonical_format:
-        X = X.copy()
-        X.sum_duplicates()
-    kind = np.int32 if max(X.nnz, *X.shape) < 2**31 else np.int64
-    X.indices, X.indptr = X.indices.astype(kind, copy=False), X.indptr.astype(kind, copy=False)
-    return X
 
 
 def checked(X: Any, name: object) -> Sparse:
@@ -131,13 +112,6 @@ def blocks(X: Any) -> Iterator[Sparse]:
     if not is_sparse(X):
         return map(canonical, lazy.blocks(lazy.in_blocks(X)))
     return (X[rows] for rows in _row_ranges(X.indptr))
-
-
-def squared_norms(X: Any) -> Any:
-    """Return the squared norm of each row of a dense or a CSR matrix."""
-    if not is_sparse(X):
-        return np.einsum("sd,sd->s", X, X)
-    return np.concatenate([np.ravel(rows.power(2).sum(axis=1)) for rows in blocks(X)])
 
 
 def joined(parts: Iterable[Sparse]) -> Sparse:

@@ -20,11 +20,11 @@ from decentral.experiment.graphs import mixing, topologies
 from decentral.experiment.schema import Experiment, Fault
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix
+from decentral.kinds.base import Evaluator
 from decentral.metrics.held_out import CommonRows, HeldOut, SiteRows
 from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem
 from decentral.problems.coordinates import Coordinates
-from decentral.problems.kind import Evaluator
 from decentral.registry import named
 from decentral.state import Array
 from decentral.storage.run_record import DataFacts, Holding

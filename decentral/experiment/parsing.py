@@ -19,7 +19,9 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, estimators, logs, problems
+from decentral._compat.first_keys import drop_new_defaults
 from decentral.algorithms.abilities import exchanges_mean
+from decentral.algorithms.choice import Origin, Source
 from decentral.data import decoding
 from decentral.errors import (
     MAX_DIGITS,
@@ -33,13 +35,12 @@ from decentral.errors import (
 )
 from decentral.estimators.base import has_replacement
 from decentral.experiment import auto_rounds, written
-from decentral.experiment.choice import Origin, Source
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
 from decentral.experiment.schema import TABLES, Experiment, Fault, TopKeys, toml_values
-from decentral.first_keys import drop_new_defaults
 from decentral.kernels import devices
+from decentral.kinds import kind_of
 from decentral.networks import task_loading
 from decentral.networks.task import Task
 from decentral.registry import construct, named
@@ -229,7 +230,7 @@ def parse(
     built: dict[str, Any] = {key: construct(kind, content.get(key, {}), key) for key, kind in TABLES.items()}
     built["faults"] = [construct(Fault, fault, "faults") for fault in faults]
     top["problem"] = problems.resolved(top.get("problem", {}))
-    kind = problems.kind_of(problems.load(top["problem"]["name"]))
+    kind = kind_of(problems.load(top["problem"]["name"]))
     if top.get("data", {}).get("weighting") == "equal":  # The default has no part in the digest.
         del top["data"]["weighting"]
     if top.get("data", {}).get("per_rank") is False:

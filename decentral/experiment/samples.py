@@ -10,9 +10,9 @@ from dataclasses import fields
 from typing import Any
 
 from decentral.algorithms.base import UNRELAXED, freedoms, is_auto, local_steps_of
+from decentral.algorithms.choice import Origin, Source
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
-from decentral.experiment.choice import Origin, Source
 from decentral.experiment.published import is_bound
 from decentral.experiment.schema import Experiment
 from decentral.experiment.written import with_table

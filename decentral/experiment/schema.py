@@ -15,6 +15,8 @@ import tomli_w
 from msgspec import Struct, field, to_builtins
 
 from decentral import algorithms, estimators, problems
+from decentral._compat.first_keys import drop_new_defaults
+from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
 from decentral.data.rank_samples import is_per_rank
@@ -24,14 +26,13 @@ from decentral.experiment.graphs import topologies
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
 from decentral.experiment.site_files import SiteTable, combined, file_digest, site_digests
-from decentral.first_keys import drop_new_defaults
+from decentral.kinds import kind_of
+from decentral.kinds.base import ProblemKind
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS, TEST_GROUPS, WORST
-from decentral.problems.kind import ProblemKind
 from decentral.registry import from_here, named
 from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
-from decentral.storage.run_record import UNLIMITED
 
 
 class GraphTable(Struct, frozen=True):
@@ -269,7 +270,7 @@ class Experiment(Top, frozen=True, dict=True):
     @cached_property
     def kind(self) -> ProblemKind:
         """How the problem behaves in a run."""
-        return problems.kind_of(problems.load(self.problem.get("name", "logistic")))
+        return kind_of(problems.load(self.problem.get("name", "logistic")))
 
     @cached_property
     def roles(self) -> Roles:

@@ -12,7 +12,7 @@ from decentral.algorithms.abilities import has_one_model
 from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import mean_part_bytes, parts_of
-from decentral.experiment.resolved import ResolvedRun
+from decentral.algorithms.run_length import ResolvedRun
 from decentral.experiment.schema import Experiment
 from decentral.graph.weights import MixingMatrix
 from decentral.metrics.mean_model import Travel

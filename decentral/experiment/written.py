@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from decentral.experiment.choice import Origin, Source
+from decentral.algorithms.choice import Origin, Source
 from decentral.experiment.schema import Experiment
 from decentral.registry import named
 

@@ -18,8 +18,8 @@ from typing import Any
 
 import torch
 
-from decentral import formats
 from decentral.errors import ConfigError
+from decentral.storage import formats
 from decentral.storage.folder import sync
 from decentral.torch import tensors
 from decentral.torch.loop.saving.storage import KIND

@@ -252,8 +252,8 @@ class Device:
     pairs_integers, pairs_widen, pairs_apply = _Forwarded(), _Forwarded(), _Forwarded()
 
     def pull(self, *arguments: Any) -> None:
-        """Call `inner_pull` with the arguments of `_compat.pull_of_one_agent`."""
-        from decentral._compat import pull_of_one_agent
+        """Call `inner_pull` with the arguments of `pull_of_one_agent`."""
+        from decentral._compat.device_pull import pull_of_one_agent
 
         pull_of_one_agent(self, *arguments)
 

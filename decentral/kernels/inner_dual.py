@@ -126,91 +126,95 @@ def _block_means(a: Array) -> Array:
     return means
 
 
-def pull(
-    known: Array,
-    gains: Array,
-    ptr: Array,
-    head: Array,
-    weights: Array,
-    masses: Array | None,
-    dual: Array,
-    b: Array,
-    x: Array,
-    mu: float,
-    admm: bool,
-    exponents: Array | None = None,
-    columns: slice = slice(None),
-) -> None:
+class Replicas(NamedTuple):
+    """What is known of the n local and the g halo agents.
+
+    Attributes:
+        models: The replicas x̂, shape (n + g, d).
+        gains: The gain of each block, shape (n + g, blocks).
+        exponents: The words of `entry_gains` for the same rows, or None if an edge takes the smaller gain of its ends.
+    """
+
+    models: Array
+    gains: Array
+    exponents: Array | None
+
+
+class Arcs(NamedTuple):
+    """The arcs of the local agents, as `Neighborhood` has them. `masses` (n, 1) is the factor on each agent's penalty, or None."""
+
+    ptr: Array
+    head: Array
+    weights: Array
+    masses: Array | None
+
+
+def pull(known: Replicas, arcs: Arcs, dual: Array, b: Array, x: Array, mu: float, admm: bool, columns: slice) -> None:
     """Apply (6) and (7), or with `admm` (8) and (9). This updates `dual`, `b` and `x` in place.
 
     Args:
-        known, gains: The replicas x̂ of the local and the halo agents, (n + g, d), and their gains, (n + g, blocks).
-        ptr, head, weights: The arcs of the local agents, as `Neighborhood` has them.
-        masses: The factor on each agent's penalty, shape (n, 1), or None.
         mu: The mixing momentum of (7), or the mixing step of (9). If that step is 0, only edges whose gain is 0 mix.
-        exponents: The words of `entry_gains` for the rows of `known`, or None for the smaller gain of each edge.
         columns: The columns to read and write. They begin with a block.
     """
     begin, end, _ = columns.indices(x.shape[1])
-    fused = kernels.training_of(x)
-    function = fused.inner_pull if fused else plain_pull
-    function(known, gains, ptr, head, weights, masses, dual, b, x, mu, admm, exponents, begin, end)
+    function = plain_pull
+    if fused := kernels.training_of(x):
+        function = fused.inner_pull
+    function(known.models, known.gains, *arcs, dual, b, x, mu, admm, known.exponents, begin, end)
 
 
-def plain_pull(
-    known: Array,
-    gains: Array,
-    ptr: Array,
-    head: Array,
-    weights: Array,
-    masses: Array,
-    dual: Array,
-    b: Array,
-    x: Array,
-    *rest: Any,
-) -> None:
-    """Implement `pull` with array operations of NumPy or CuPy. It adds the first arc of all agents, then the second, and so on."""
-    mu, admm, exponents, begin, end = rest
-    xp = kernels.namespace(x)
-    degrees = ptr[1:] - ptr[:-1]
-    most = int(degrees.max())
+def plain_pull(*arguments: Any) -> None:
+    """Implement `pull` with array operations of NumPy or CuPy. It takes the flat arguments of the C and the CUDA kernel."""
+    models, gains, ptr, head, weights, masses, dual, b, x, mu, admm, exponents, begin, end = arguments
+    known = Replicas(models, gains, exponents)
+    arcs = Arcs(ptr, head, weights, masses)
     for within in column_ranges(x[:, begin:end]):
         columns = slice(begin + within.start, begin + within.stop)
-        replicas = known[:, columns]
-        if exponents is not None:
-            codes = entry_gains.unpack(exponents, columns)
-        block_of_entry = xp.arange(columns.start, columns.stop) // BLOCK
-        change = np.zeros_like(x[:, columns])
-        apart = np.zeros_like(change)
-        for j in range(most):
-            agents = np.flatnonzero(degrees > j)
-            arcs = ptr[agents] + j
-            own, other = gains[agents], gains[head[arcs]]
-            by_block = np.minimum(own, other)
-            if exponents is not None:
-                share = entry_gains.RELAY * weights[arcs][:, None]
-                if masses is not None:
-                    share *= masses[agents]
-                by_block = np.maximum(by_block, share * np.maximum(np.abs(own), np.abs(other)))
-                by_block *= (own != entry_gains.WITHDRAWN) & (other != entry_gains.WITHDRAWN)
-            edge = np.take(by_block, block_of_entry, axis=1)
-            mixing = mu or edge == 0
-            if exponents is not None:
-                edge *= entry_gains.edge_factors(codes[agents], codes[head[arcs]], x.dtype)
-            difference = (replicas[agents] - replicas[head[arcs]]) * weights[arcs][:, None]
-            change[agents] += edge * difference
-            if admm:
-                difference *= mixing
-            apart[agents] += difference
+        dual_change = np.zeros_like(x[:, columns])
+        move = np.zeros_like(dual_change)
+        for agents, gain, difference in _each_arc(known, arcs, columns):
+            dual_change[agents] += gain * difference
+            if admm and mu:
+                difference *= mu
+            elif admm:  # Without a gain, the dual variable cannot pull the two agents together, so they mix.
+                difference *= gain == 0
+            move[agents] += difference
         if masses is not None:  # m_i w_ij is symmetric, which keeps Σ λ_i = 0.
-            change *= masses
-        dual[:, columns] += change  # (6), (8)
+            dual_change *= masses
+        dual[:, columns] += dual_change  # (6), (8)
         if admm:
-            b[:, columns] = change
+            b[:, columns] = dual_change
         else:
-            apart += mu * b[:, columns]
-            b[:, columns] = apart
-        x[:, columns] -= apart  # (7), (9)
+            move += mu * b[:, columns]
+            b[:, columns] = move
+        x[:, columns] -= move  # (7), (9)
+
+
+def _each_arc(known: Replicas, arcs: Arcs, columns: slice) -> Iterator[tuple[Array, Array, Array]]:
+    """Yield the agents that have a first arc, with its gain and w_ij (x̂_i − x̂_j) in these columns; then the second, and so on."""
+    xp = kernels.namespace(known.models)
+    models = known.models[:, columns]
+    block_of_entry = xp.arange(columns.start, columns.stop) // BLOCK
+    codes = None
+    if known.exponents is not None:
+        codes = entry_gains.unpack(known.exponents, columns)
+    degrees = arcs.ptr[1:] - arcs.ptr[:-1]
+    for position in range(int(degrees.max())):
+        agents = np.flatnonzero(degrees > position)
+        neighbors = arcs.head[arcs.ptr[agents] + position]
+        weights = arcs.weights[arcs.ptr[agents] + position][:, None]
+        own, other = known.gains[agents], known.gains[neighbors]
+        by_block = np.minimum(own, other)
+        if codes is not None:  # An edge also gets a share of its larger gain, unless an agent has withdrawn.
+            share = entry_gains.RELAY * weights
+            if arcs.masses is not None:
+                share *= arcs.masses[agents]
+            by_block = np.maximum(by_block, share * np.maximum(np.abs(own), np.abs(other)))
+            by_block *= (own != entry_gains.WITHDRAWN) & (other != entry_gains.WITHDRAWN)
+        gain = np.take(by_block, block_of_entry, axis=1)
+        if codes is not None:
+            gain *= entry_gains.edge_factors(codes[agents], codes[neighbors], models.dtype)
+        yield agents, gain, (models[agents] - models[neighbors]) * weights
 
 
 def blend(y: Array, z: Array, runs: Array) -> None:

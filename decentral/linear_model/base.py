@@ -27,7 +27,7 @@ from decentral.linear_model.pooling import Share
 from decentral.linear_model.scikit_learn import BaseEstimator, ConvergenceWarning, NotFittedError
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Outcome, run
-from decentral.runner.linear_model import coefficients
+from decentral.runner.models.linear_model import coefficients
 from decentral.state import Array
 
 AGENTS = 4

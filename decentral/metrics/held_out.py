@@ -10,8 +10,8 @@ from msgspec import Struct
 
 from decentral import data
 from decentral.data.sparse import is_sparse
+from decentral.kinds.base import BRIEF_SAMPLES, Evaluator
 from decentral.problems.base import Problem
-from decentral.problems.kind import BRIEF_SAMPLES, Evaluator
 from decentral.state import Array
 
 if TYPE_CHECKING:

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Protocol
 
 import numpy as np
 
+from decentral.kinds.base import Evaluator
 from decentral.metrics.mean_model import squared_distances
 from decentral.metrics.names import tests_agents, tests_mean
 from decentral.metrics.objective import Objective
 from decentral.metrics.running_statistics import RunningStatistics
-from decentral.problems.kind import Evaluator
 from decentral.state import Array
 
 if TYPE_CHECKING:

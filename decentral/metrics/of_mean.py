@@ -8,11 +8,11 @@ from typing import Protocol
 
 import numpy as np
 
+from decentral.kinds.base import Evaluator
 from decentral.metrics.mean_model import squared_distances
 from decentral.metrics.names import tests_mean
 from decentral.metrics.objective import Objective
 from decentral.metrics.sums import Sums
-from decentral.problems.kind import Evaluator
 from decentral.state import Array
 
 

@@ -13,14 +13,14 @@ from typing import Any
 
 import numpy as np
 
-from decentral import problems
+from decentral.kinds import kind_of
+from decentral.kinds.base import Evaluator
 from decentral.metrics import of_agents, of_mean, own_metrics
 from decentral.metrics.names import METRICS, TOLD, WORST
 from decentral.metrics.objective import Objective
 from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.snapshots import Snapshot, Snapshots
 from decentral.metrics.sums import Sums
-from decentral.problems.kind import Evaluator
 from decentral.state import Agents, Array
 from decentral.storage.records import Row
 
@@ -82,7 +82,7 @@ class Metrics:
         self.problem = self.objective.problem
         self.hood = self.objective.hood
         self.statistics = self.shared.statistics
-        is_task = problems.kind_of(self.problem).is_task  # Each of its models needs its own pass.
+        is_task = kind_of(self.problem).is_task  # Each of its models needs its own pass.
         self.snapshots = Snapshots(self.hood, self.problem.d, one_at_a_time=is_task or self.keeps_mean)
         # An undefined value leaves its cell empty. In these columns it is a sign of divergence instead.
         self._required: Collection[str] = METRICS

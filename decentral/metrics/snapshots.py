@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from decentral import problems
+from decentral.kinds import kind_of
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array
 
@@ -31,7 +31,7 @@ def room_for(entries: int) -> int:
 
 def saves_memory(problem: Problem, hood: Neighborhood) -> bool:
     """Whether the models are large networks, which are evaluated in their own type and not in float64."""
-    return room_for(hood.graph.n_agents * problem.d) == 1 and not problems.kind_of(problem).seeks_exact_optimum
+    return room_for(hood.graph.n_agents * problem.d) == 1 and not kind_of(problem).seeks_exact_optimum
 
 
 @dataclass(frozen=True)

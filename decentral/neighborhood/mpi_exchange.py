@@ -18,7 +18,7 @@ import struct
 import time
 import zlib
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
@@ -86,7 +86,7 @@ class Transfer(Exchange):
             for rank, part in parts:
                 self.parcels.append(queue(rank, part.reshape(-1), self.endpoint.is_fragmented(rank), self.peers))
         courier.follow(self.requests)
-        if self.endpoint.buffers_there:
+        if self.endpoint.has_device_buffers:
             courier.advance()  # MPI gets device memory while the device is idle.
 
     def _wait(self, k: int) -> None:
@@ -139,32 +139,62 @@ class Transfer(Exchange):
         in_flight.discard(self)
 
 
+class ShortPart(NamedTuple):
+    """Rows of one message that are copied into a send buffer, behind its header."""
+
+    place: Any
+    message: int
+    rows: Any
+
+
+class LongPart(NamedTuple):
+    """Rows of one message that the courier sends to some ranks, straight from the payload."""
+
+    ranks: list[int]
+    message: int
+    rows: Any
+
+
 class ByMPI(Transfer):
-    """A reusable exchange of messages with all neighboring ranks. Creating it is not collective."""
+    """A reusable exchange of messages with all neighboring ranks. Creating it is not collective.
+
+    Attributes:
+        round, header: Those of the exchange in progress.
+        outgoing, incoming: The buffers of the requests. Each begins with a header.
+        sent_headers, received_headers: The header of each of these buffers, in host memory.
+        received: For each message, where its rows from each rank arrive, as `finish` returns them.
+    """
 
     def __init__(self, endpoint: Endpoint, hood: Neighborhood, messages: Messages):
         Exchange.__init__(self, hood, messages)
         super().__init__(endpoint, hood, [peer.rank for peer in hood.peers])
         self.digest = zlib.crc32(repr((self.what, [m.round - messages[0].round for m in messages])).encode())
-        self.round = -1  # This is the round of the exchange in progress, and the next its header.
+        self.round = -1
         self.header = b""
         self.outgoing: list[Any] = []
         self.incoming: list[Any] = []
-        self.staged: list[tuple[Any, int, Any]] = []  # Each holds a destination, a message index and row indices.
-        self.unstaged: list[tuple[list[int], int, Any]] = []  # These long messages have ranks as their destination.
-        self.came: list[Any] = [()] * len(messages)  # `finish` returns these blocks.
-        alike: dict[tuple[bytes, bool], list[Peer]] = {}  # Ranks that get the same rows in the same way share a buffer.
+        self.short_parts: list[ShortPart] = []
+        self.long_parts: list[LongPart] = []
+        self.received: list[Any] = [()] * len(messages)
+
+        # Ranks that get the same rows in the same way share a send buffer.
+        groups: dict[tuple[bytes, bool], list[Peer]] = {}
         for peer in hood.peers:
             self._prepare_receive(peer, messages)
-            needed = b"".join([peer.give[m.kind].tobytes() for m in messages])
-            alike.setdefault((needed, peer.rank in self.endpoint.remote), []).append(peer)
-        for peers in alike.values():
+            needed_rows = b"".join([peer.give[m.kind].tobytes() for m in messages])
+            is_remote = peer.rank in self.endpoint.remote
+            groups.setdefault((needed_rows, is_remote), []).append(peer)
+        for peers in groups.values():
             self._prepare_sends(peers, messages)
-        # These are host views of the outgoing headers, and of the incoming ones.
-        self.fronts = [
-            [memoryview(bytearray(HEADER)) if self.endpoint.buffers_there else b[:HEADER].data for b in buffers]
-            for buffers in (self.outgoing, self.incoming)
-        ]
+        self.sent_headers = [self._header_on_host(buffer) for buffer in self.outgoing]
+        self.received_headers = [self._header_on_host(buffer) for buffer in self.incoming]
+
+    def _header_on_host(self, buffer: Any) -> memoryview:
+        """Return a view of a buffer's header, or room for a copy of it if the buffer is on the device."""
+        if self.endpoint.has_device_buffers:
+            return memoryview(bytearray(HEADER))
+        view: memoryview = buffer[:HEADER].data
+        return view
 
     def _prepare_receive(self, peer: Peer, messages: Messages) -> None:
         hood = self.hood
@@ -176,8 +206,11 @@ class ByMPI(Transfer):
         self.incoming.append(buffer)
         self.requests.append(self.endpoint.comm.Recv_init([buffer, MPI.BYTE], peer.rank, TAG))
         for i, (message, place) in enumerate(zip(messages, places, strict=True)):
-            before = sum(len(rows) for _, rows in self.came[i]) + (hood.n if message.kind == "agents" else hood.m)
-            self.came[i] += ((before, place),)
+            own_rows = hood.m
+            if message.kind == "agents":
+                own_rows = hood.n
+            first_row = own_rows + sum(len(rows) for _, rows in self.received[i])
+            self.received[i] += ((first_row, place),)
 
     def _prepare_sends(self, peers: list[Peer], messages: Messages) -> None:
         """Prepare the messages to ranks that get the same rows in the same way."""
@@ -185,17 +218,17 @@ class ByMPI(Transfer):
         needed = [peers[0].give[m.kind] for m in messages]
         shapes = [(len(rows), m.row_bytes) for rows, m in zip(needed, messages, strict=True)]
         indices = [contiguous(rows) for rows in needed]
-        if self.endpoint.buffers_there:
+        if self.endpoint.has_device_buffers:
             indices = [hood.give(rows) for rows in indices]
         nbytes = sum(map(math.prod, shapes))
         ranks = [peer.rank for peer in peers]
         if self._is_long(ranks[0], nbytes):
             buffer, _ = self._buffer([])
-            self.unstaged += [(ranks, i, rows) for i, rows in enumerate(indices)]
+            self.long_parts += [LongPart(ranks, i, rows) for i, rows in enumerate(indices)]
             self.sent += len(ranks) * nbytes
         else:
             buffer, places = self._buffer(shapes)
-            self.staged += [(places[i], i, rows) for i, rows in enumerate(indices)]
+            self.short_parts += [ShortPart(places[i], i, rows) for i, rows in enumerate(indices)]
         self.outgoing.append(buffer)
         self.requests += [self.endpoint.comm.Send_init([buffer, MPI.BYTE], rank, TAG) for rank in ranks]
         self.sent += len(ranks) * buffer.nbytes
@@ -208,7 +241,7 @@ class ByMPI(Transfer):
             starts.append(-(-end // aligned) * aligned)
             end = starts[-1] + count * size
         device = self.hood.device
-        whole = np.empty(end, np.uint8) if device is None else device.buffer(end, self.endpoint.buffers_there)
+        whole = np.empty(end, np.uint8) if device is None else device.buffer(end, self.endpoint.has_device_buffers)
         places = [
             whole[at : at + count * size].reshape(count, size) for at, (count, size) in zip(starts, parts, strict=True)
         ]
@@ -216,19 +249,19 @@ class ByMPI(Transfer):
 
     def start(self, messages: Messages) -> None:
         hood, payloads = self.hood, [m.payload for m in messages]
-        if hood.device is not None and not self.endpoint.buffers_there:
+        if hood.device is not None and not self.endpoint.has_device_buffers:
             payloads = hood.fetch(*payloads)
-        for place, i, rows in self.staged:
+        for place, i, rows in self.short_parts:
             place[...] = payloads[i][rows]
         long_sends = []
-        for ranks, i, rows in self.unstaged:
+        for ranks, i, rows in self.long_parts:
             part = payloads[i][rows].reshape(-1)
             long_sends += [(rank, part) for rank in ranks]
         self.round = messages[0].round
         self.header = _HEADER.pack(self.digest, self.round)
-        for front in self.fronts[0]:
-            front[:] = self.header
-        if self.endpoint.buffers_there:
+        for header in self.sent_headers:
+            header[:] = self.header
+        if self.endpoint.has_device_buffers:
             for buffer in self.outgoing:
                 buffer[:HEADER] = hood.give(np.frombuffer(self.header, np.uint8))
             hood.fetch()  # The device must finish writing before MPI reads.
@@ -241,26 +274,28 @@ class ByMPI(Transfer):
         """Wait for the neighbors' messages and return their rows. Raise TransportError if a header is unexpected."""
         hood = self.hood
         self._wait(self.round)
-        if hood.device is None or self.endpoint.buffers_there:
-            return self.came
-        return [tuple([(at, hood.give(rows)) for at, rows in blocks]) for blocks in self.came]
+        if hood.device is None or self.endpoint.has_device_buffers:
+            return self.received
+        return [tuple([(at, hood.give(rows)) for at, rows in blocks]) for blocks in self.received]
 
     def _check_headers(self) -> None:
         hood = self.hood
-        if self.endpoint.buffers_there:
-            for front, head in zip(self.fronts[1], hood.fetch(*[b[:HEADER] for b in self.incoming]), strict=True):
-                front[:] = head.data
-        for front in self.fronts[1]:
-            if front != self.header:
+        if self.endpoint.has_device_buffers:
+            for header, fetched in zip(
+                self.received_headers, hood.fetch(*[b[:HEADER] for b in self.incoming]), strict=True
+            ):
+                header[:] = fetched.data
+        for header in self.received_headers:
+            if header != self.header:
                 raise self._mismatch()
 
     def _mismatch(self) -> TransportError:
         """Return the error for the first received message whose header is unexpected."""
-        rank, front = next(
-            (p.rank, f) for p, f in zip(self.hood.peers, self.fronts[1], strict=True) if f != self.header
+        rank, header = next(
+            (p.rank, f) for p, f in zip(self.hood.peers, self.received_headers, strict=True) if f != self.header
         )
-        (digest, k), (_, here) = _HEADER.unpack(front), _HEADER.unpack(self.header)
-        found = f"round {k} in place of round {here}: a rank is out of step"
+        (digest, k), (_, own_round) = _HEADER.unpack(header), _HEADER.unpack(self.header)
+        found = f"round {k} in place of round {own_round}: a rank is out of step"
         if digest != self.digest:
             found = f"another message than it expects, which is {self.what}"
         return TransportError(f"rank {self.hood.rank} received from rank {rank} {found}")
@@ -270,8 +305,8 @@ class ByMPI(Transfer):
         layout, found = self.hood.layout, {}
         graph, ids = layout.now.graph, self.hood.graph.ids
         incomplete = self._incomplete()
-        for peer, front in zip(layout.peers, self.fronts[1], strict=True):
-            if front != self.header or peer.rank in incomplete:
+        for peer, header in zip(layout.peers, self.received_headers, strict=True):
+            if header != self.header or peer.rank in incomplete:
                 arcs = layout.arcs[peer.give["arcs"]]
                 words = [f"{ids[graph.head[a]]}→{ids[graph.tail[a]]}" for a in arcs[:4]]
                 if len(arcs) > 4:

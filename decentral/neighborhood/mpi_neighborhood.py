@@ -102,10 +102,10 @@ class MPINeighborhood(Neighborhood):
 
     def to_device(self, device: Device) -> None:
         super().to_device(device)
-        self.endpoint.buffers_there = self._device_buffers == "yes"
-        if self.endpoint.buffers_there:
+        self.endpoint.has_device_buffers = self._device_buffers == "yes"
+        if self.endpoint.has_device_buffers:
             thread_gpu.require(device)
-        by = "directly from and to device memory" if self.endpoint.buffers_there else "by way of pinned memory"
+        by = "directly from and to device memory" if self.endpoint.has_device_buffers else "by way of pinned memory"
         self.transport += f"; GPU arrays are sent {by}"
         visible = device.namespace.cuda.runtime.getDeviceCount()
         warn_of_idle_gpus(self.comm, device.number, visible)

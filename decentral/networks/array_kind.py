@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from decentral import data
 from decentral.errors import ConfigError
+from decentral.kinds.base import Configuration
+from decentral.kinds.neural import NeuralKind
 from decentral.networks import task_digest, weights
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.keys import UNREADABLE
 from decentral.networks.targets import for_loss
 from decentral.networks.tensors import tensor_of, warn_of_missing_device
-from decentral.problems.kind import Configuration
-from decentral.problems.neural import NeuralKind, NeuralProblem
+from decentral.problems.neural import NeuralProblem
 from decentral.registry.sources import is_reference
 from decentral.state import Array
 from decentral.storage.layout import Layout

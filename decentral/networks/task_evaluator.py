@@ -10,12 +10,12 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ProblemError
+from decentral.kinds.base import BRIEF_SAMPLES
 from decentral.metrics.held_out import at_all_sites
 from decentral.metrics.sums import Sums
 from decentral.networks import task_scores
 from decentral.networks.task_problem import TaskProblem
 from decentral.networks.task_shares import TEST
-from decentral.problems.kind import BRIEF_SAMPLES
 from decentral.state import Array
 
 if TYPE_CHECKING:

@@ -12,6 +12,8 @@ from decentral import kernels, logs
 from decentral.data import Dataset, duplicates
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.estimators.site_batches import with_largest_batch
+from decentral.kinds.base import SITE, Configuration, Evaluator
+from decentral.kinds.neural import sparse_interval
 from decentral.metrics.names import GRADIENTS, TEST_GROUPS
 from decentral.networks import task_agreement, task_digest, task_scores, task_trial
 from decentral.networks.array_kind import ModuleKind
@@ -21,8 +23,7 @@ from decentral.networks.task_loading import is_object, load_task
 from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
 from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_device
-from decentral.problems.kind import SITE, Configuration, Evaluator
-from decentral.problems.neural import optimizer_rule_of, sparse_interval
+from decentral.problems.neural import optimizer_rule_of
 from decentral.registry import named
 from decentral.storage.run_record import DataFacts, Holding
 

@@ -13,7 +13,7 @@ from decentral.registry import own_function
 from decentral.registry.seeding import seeded
 
 if TYPE_CHECKING:
-    from decentral.problems.kind import Configuration
+    from decentral.kinds.base import Configuration
 
 OBJECT = "object-"
 """With a digest after it, this is the value of `problem.task` for a Task that was given from Python."""

@@ -18,10 +18,11 @@ from decentral.estimators.site_batches import has_site_batches
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, describe
 from decentral.graph import Graph, MixingMatrix
+from decentral.kinds import kind_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
-from decentral.problems import Problem, kind_of
+from decentral.problems import Problem
 from decentral.problems.pooled import weights_of
 from decentral.state import Array, kinds
 

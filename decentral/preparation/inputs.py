@@ -19,9 +19,9 @@ from decentral import logs
 from decentral.data import Dataset, lazy, scratch, sparse
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, build_graph
+from decentral.kinds.base import SITE
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems.kind import SITE
 from decentral.registry.sources import code_digest, code_files, is_reference
 from decentral.storage.run_record import Inputs, RunRecord
 

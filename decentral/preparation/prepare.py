@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral import host, kernels, logs
+from decentral._compat.stored_graph import StoredGraph
 from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts, graph_facts
+from decentral.algorithms.run_length import ResolvedRun
 from decentral.autotune.resolve import COMPONENTS, kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
@@ -27,7 +29,7 @@ from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.training import least_batch
 from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
-from decentral.experiment.resolved import ResolvedRun, resolve_run
+from decentral.experiment.resolved import resolve_run
 from decentral.experiment.site_files import SiteTable
 from decentral.experiment.spacing import spacing_by_work
 from decentral.graph import Graph, MixingMatrix
@@ -40,7 +42,6 @@ from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.losses import Losses, of_rank
 from decentral.preparation.reading import Reading
 from decentral.preparation.starting_points import starting_points, unify_start
-from decentral.preparation.stored_graph import StoredGraph
 from decentral.problems import Problem
 from decentral.problems.pooled import with_mean_size
 from decentral.problems.reference import is_unique, optimum

@@ -16,10 +16,11 @@ from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, starts
 from decentral.experiment.assembly import describe
+from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import losses
-from decentral.problems import Problem, kind_of
+from decentral.problems import Problem
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 from decentral.storage.layout import Layout

@@ -5,16 +5,13 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Mapping
-from pkgutil import resolve_name
 from typing import Any, get_type_hints
 
-from decentral.data.sparse import is_sparse
+from decentral._compat.first_keys import drop_new_defaults
 from decentral.errors import ConfigError, unknown_key
-from decentral.first_keys import drop_new_defaults
+from decentral.kernels.csr import is_sparse
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
-from decentral.problems.kind import ProblemKind
-from decentral.problems.neural import NeuralKind, NeuralProblem
 from decentral.problems.penalty import NonsmoothOfWeights
 from decentral.registry import Registry, construct, named
 
@@ -35,7 +32,6 @@ PRECONDITIONED = ("logistic", "least-squares", "softmax")
 """The problems that take this key."""
 SHARED_KEYS = (*nonsmooth.KEYS, PRECONDITION)
 """The keys of [problem] that are no fields of its class."""
-_KINDS = {"torch": "decentral.networks.array_kind:ArrayKind", "task": "decentral.networks.task_kind:TaskKind"}
 __all__ = ["NAMES", "OwnData", "Problem", "build", "gradient", "keys_of", "load", "resolved", "takes_sparse"]
 __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
 
@@ -43,18 +39,6 @@ __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
 def load(name: str) -> Any:
     """Return the class for a registered name, "package.module:Class" or "path/to/file.py:Class", or raise ConfigError."""
     return _REGISTRY.load(name)
-
-
-def kind_of(problem: Any) -> ProblemKind:
-    """Return how a problem, or a class of problems, behaves in a configured run."""
-    problem_class = problem
-    if not isinstance(problem, type):
-        problem_class = type(problem)
-    if issubclass(problem_class, NeuralProblem) and problem_class.name in _KINDS:
-        return resolve_name(_KINDS[problem_class.name])(problem_class)  # type: ignore[no-any-return]
-    if getattr(problem, "x0", None) == "model":
-        return NeuralKind(problem_class)
-    return ProblemKind(problem_class)
 
 
 def resolved(table: dict[str, Any]) -> dict[str, Any]:

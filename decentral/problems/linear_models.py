@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from decentral import kernels
-from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError, listed
+from decentral.kernels.csr import squared_norms
 from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in

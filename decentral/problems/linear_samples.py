@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from decentral.data.sparse import is_sparse
 from decentral.errors import ProblemError
+from decentral.kernels.csr import is_sparse
 from decentral.state import Array
 
 

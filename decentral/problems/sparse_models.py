@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 import numpy as np
 
-from decentral.data.sparse import canonical, is_sparse
 from decentral.errors import ConfigError
+from decentral.kernels.csr import canonical, is_sparse
 from decentral.problems.base import samples_of, sizes_of
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic, NonconvexLogistic
 from decentral.problems.penalty import convexity_of_ridge, penalized

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from decentral.data import sparse
-from decentral.data.sparse import Sparse
+from decentral.kernels.csr import Sparse
 from decentral.problems.base import eigenvalues, samples_of
 from decentral.random import Key, Purpose
 from decentral.state import Array

@@ -7,17 +7,19 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
+from decentral._compat.imports import keep_former_names
 from decentral.errors import ConfigError, counted, need, unknown
-from decentral.report import figures, html, paper, plots
-from decentral.report.choice import Plot, Scales, compared_for_figures
-from decentral.report.compare import Row, show, summary, table
-from decentral.report.comparison import priced
+from decentral.report import html, paper
+from decentral.report.drawing import figures, plots
+from decentral.report.drawing.choice import Plot, Scales, compared_for_figures
+from decentral.report.drawing.heat_maps import heat_map
+from decentral.report.drawing.own_axes import draw
 from decentral.report.folder import PAGE, safe_name, write_report
-from decentral.report.groups import Group, groups
-from decentral.report.heat_maps import heat_map
-from decentral.report.own_axes import draw
-from decentral.report.runs import COSTS, Run, Source, networks_of, read_runs
-from decentral.report.targets import common_target, parse_target
+from decentral.report.reading.groups import Group, groups
+from decentral.report.reading.runs import COSTS, Run, Source, networks_of, read_runs
+from decentral.report.reading.targets import common_target, parse_target
+from decentral.report.tables.compare import Row, show, summary, table
+from decentral.report.tables.comparison import priced
 
 __all__ = [
     "Group", "Row", "Run", "common_target", "default_folder", "draw", "groups", "heat_map", "parse_target", "read_runs", "report",
@@ -147,3 +149,6 @@ def default_folder(runs: Sequence[Run]) -> Path:
         return runs[0].folder
     digest = hashlib.sha256("\n".join(sorted(run.folder.name for run in runs)).encode()).hexdigest()[:8]
     return runs[0].folder.parent / f"report-{digest}"
+
+
+keep_former_names(__name__)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from decentral.errors import ConfigError, need
 
 if TYPE_CHECKING:
-    from decentral.report.runs import Run
+    from decentral.report.reading.runs import Run
 
 GREEK = {
     "α": "alpha", "β": "beta", "γ": "gamma", "δ": "delta", "ε": "varepsilon", "ζ": "zeta", "η": "eta", "θ": "theta",
@@ -44,9 +44,6 @@ NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 DIGITS, SUPERSCRIPTS = "-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹"
 FORMULA = re.compile(r"\\\((.*?)\\\)")
 LATEX_IN_FORMULA = str.maketrans({letter: f"\\{name} " for letter, name in GREEK.items()})
-MONTH = "jan(uary)?|feb(ruary)?|mar(ch)?|apr(il)?|may|june?|july?|aug(ust)?|sep(t|tember)?|oct(ober)?|nov(ember)?|dec(ember)?"
-CONVERTED = re.compile(rf"\W.*|\d.*|true|false|({MONTH})\W*\d[\W\d]*", re.IGNORECASE | re.DOTALL)
-"""Text that a spreadsheet may read as something else, such as =A1, 007, (5), 1/2, TRUE or MARCH1."""
 LABEL_KEYS = ("algorithm.label", "graph.label")
 
 
@@ -166,13 +163,3 @@ def for_spreadsheet(cell: object) -> object:
     if isinstance(cell, str) and cell.lstrip().startswith(("=", "+", "-", "@")) and not NUMBER.fullmatch(cell):
         return f"'{cell}"
     return cell
-
-
-def name_for_spreadsheet(name: str) -> str:
-    """A CSV cell that stays text. A name that may be read as a formula, a number or a date gets an apostrophe before it.
-
-    So does one that begins with an apostrophe. Removing one leading apostrophe therefore restores every name.
-    """
-    if CONVERTED.fullmatch(name):
-        return f"'{name}"
-    return name

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from decentral.errors import ConfigError
-from decentral.report.figures import MARK
-from decentral.report.runs import COSTS
+from decentral.report.drawing.figures import MARK
+from decentral.report.reading.runs import COSTS
 from decentral.storage.folder import replaced
 
 PAGE = "report.html"

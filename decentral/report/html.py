@@ -11,20 +11,21 @@ from decentral import errors
 from decentral.errors import need
 from decentral.experiment import marks, shell
 from decentral.logs import number
-from decentral.report import notes, page_data
-from decentral.report.columns import MAIN
-from decentral.report.comparison import Comparison
-from decentral.report.differences import tuned_values
-from decentral.report.figures import COLORS, MARK, looks_of
-from decentral.report.graph_verdict import graph_verdict
-from decentral.report.groups import Group, listed, method_titles, problem_text, quoted, value_in_words
+from decentral.report import page_data
+from decentral.report.drawing.figures import COLORS, MARK, looks_of
+from decentral.report.drawing.plots import left_out
 from decentral.report.note import Kind
-from decentral.report.plots import left_out
-from decentral.report.rows import without_costs
-from decentral.report.runs import COSTS, Run, find_runs, flat, maximized, networks_of
-from decentral.report.targets import looser
-from decentral.report.unrecorded import lacks_curve
-from decentral.report.verdict import opening, scope, summary
+from decentral.report.reading.groups import Group, listed, method_titles, problem_text, quoted, value_in_words
+from decentral.report.reading.runs import COSTS, Run, find_runs, flat, maximized, networks_of
+from decentral.report.reading.targets import looser
+from decentral.report.reading.unrecorded import lacks_curve
+from decentral.report.tables import notes
+from decentral.report.tables.columns import Priority
+from decentral.report.tables.comparison import Comparison
+from decentral.report.tables.differences import tuned_values
+from decentral.report.tables.graph_verdict import graph_verdict
+from decentral.report.tables.rows import without_costs
+from decentral.report.tables.verdict import opening, scope, summary
 from decentral.report.wording import aim_in_words
 
 TITLE = 60  # characters that fit one line
@@ -84,7 +85,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         footnotes=footnotes,
         left_out=left_out(comparison),
         columns=comparison.columns,
-        phone=MAIN,
+        phone=Priority.PHONE,
         tuned=tuned_values(rows),
         times=_times(runs),
         leading=[figure for name in ("by-graph", "heatmap") for figure in figures if figure["name"] == name],

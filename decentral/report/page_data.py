@@ -8,14 +8,14 @@ from typing import Any
 
 import numpy as np
 
-from decentral.report import cost_plots
-from decentral.report.figures import AXES, METRICS
-from decentral.report.groups import Group, value_in_words
-from decentral.report.marked_points import arrival, is_scattered, recorded_points
-from decentral.report.plots import EXPECTED, notes_on_curves, thin
-from decentral.report.rows import Row
-from decentral.report.runs import COSTS, FloatArray, cost_in_words, networks_of
-from decentral.report.targets import with_curve
+from decentral.report.drawing import cost_plots
+from decentral.report.drawing.figures import AXES, METRICS
+from decentral.report.drawing.marked_points import arrival, is_scattered, recorded_points
+from decentral.report.drawing.plots import EXPECTED, notes_on_curves, thin
+from decentral.report.reading.groups import Group, value_in_words
+from decentral.report.reading.runs import COSTS, FloatArray, cost_in_words, networks_of
+from decentral.report.reading.targets import with_curve
+from decentral.report.tables.rows import Row
 
 POINTS = 200  # of a curve, at most
 CELLS = 250_000  # numbers of all curves together, at most: a page of 600 different runs stays small

@@ -11,16 +11,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from decentral.errors import ConfigError, need
-from decentral.report import cost_plots, heat_maps, plots
-from decentral.report.choice import Plot, Scales, caption_notes, shown_rows
-from decentral.report.comparison import Comparison
+from decentral.report.drawing import cost_plots, heat_maps, plots
+from decentral.report.drawing.choice import Plot, Scales, caption_notes, shown_rows
+from decentral.report.drawing.figures import MARK, Picture, blank, legend, styled, words_above
+from decentral.report.drawing.own_axes import OF_COSTS, cost_panels
 from decentral.report.escaping import for_latex
-from decentral.report.figures import MARK, Picture, blank, legend, styled, words_above
 from decentral.report.folder import safe_name
-from decentral.report.latex import WIDTHS, latex_table, points_of, tuned_latex
-from decentral.report.own_axes import OF_COSTS, cost_panels
-from decentral.report.rows import Row
-from decentral.report.runs import LISTED, Run
+from decentral.report.reading.runs import LISTED, Run
+from decentral.report.tables.comparison import Comparison
+from decentral.report.tables.latex import WIDTHS, latex_table, points_of, tuned_latex
+from decentral.report.tables.rows import Row
 from decentral.report.wording import aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
-from decentral.report.budget import END, Budget
 from decentral.report.escaping import DIGITS, SUPERSCRIPTS
-from decentral.report.runs import Run, maximized
-from decentral.report.targets import relation
+from decentral.report.reading.budget import END, Budget
+from decentral.report.reading.runs import Run, maximized
+from decentral.report.reading.targets import relation
 
 if TYPE_CHECKING:
-    from decentral.report.comparison import Comparison
+    from decentral.report.tables.comparison import Comparison
 
 METRIC_WORDS = {
     "grad_norm_sq": "squared gradient norm",

@@ -1,6 +1,6 @@
 """The rounds of one run, as a loop over attempts. Start reading at `driver`."""
 
-from decentral._compat import keep_former_names
+from decentral._compat.imports import keep_former_names
 from decentral.runner.driver import run
 from decentral.runner.outcome import Outcome, Reason
 from decentral.runner.progress import Silent, Watch

@@ -22,6 +22,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import host, kernels, logs
+from decentral._compat import wrong_start
 from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, several
 from decentral.experiment import Experiment, load
@@ -33,21 +34,22 @@ from decentral.preparation import sites
 from decentral.preparation.prepare import Loaded, closed_on_error, complete, load_problem
 from decentral.preparation.reading import Reading
 from decentral.preparation.trace import metrics_of
-from decentral.runner import advice, recovery, site_tables, termination
-from decentral.runner.attempt import Attempt
-from decentral.runner.checkpoint_choice import Choice, Request
-from decentral.runner.copies import Copies
-from decentral.runner.judge import Judge
-from decentral.runner.newest_copy import follow_newest
+from decentral.runner.judging import advice
+from decentral.runner.judging.judge import Judge
+from decentral.runner.models.own_model import own_model
 from decentral.runner.outcome import Ending, Outcome, Reason
-from decentral.runner.output import Output, data_name, note_failure
-from decentral.runner.own_model import own_model
 from decentral.runner.progress import Silent, Watch
-from decentral.runner.recovery import Left
-from decentral.runner.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
-from decentral.runner.signals import Interrupts
-from decentral.runner.user_log import UserLog
-from decentral.storage import wrong_start
+from decentral.runner.resuming import recovery, site_tables
+from decentral.runner.resuming.checkpoint_choice import Choice, Request
+from decentral.runner.resuming.copies import Copies
+from decentral.runner.resuming.newest_copy import follow_newest
+from decentral.runner.resuming.recovery import Left
+from decentral.runner.resuming.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
+from decentral.runner.rounds import termination
+from decentral.runner.rounds.attempt import Attempt
+from decentral.runner.rounds.output import Output, data_name, note_failure
+from decentral.runner.rounds.signals import Interrupts
+from decentral.runner.rounds.user_log import UserLog
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.disks import Disks
 from decentral.storage.folder import Lock

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
+from decentral._compat.run_records import upgrade
 from decentral.errors import ConfigError
 from decentral.state import Array
 from decentral.storage.final import ReadOnFirstUse
 from decentral.storage.records import Row, read_run_record, read_trace
 from decentral.storage.run_record import AttemptEntry, Cause, RunRecord
-from decentral.storage.upgrade import upgrade
 
 Module = TypeVar("Module")
 
@@ -175,7 +175,7 @@ class Outcome:
             >>> loss(outcome.load_into(model), (x, x[:, :1])).item() < 0.01
             True
         """
-        from decentral.runner.model_export import load_into  # needs PyTorch
+        from decentral.runner.models.model_export import load_into  # needs PyTorch
 
         self._require_own_copy()
         load_into(module, self.own_folder or self.folder, best, agent)

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from msgspec import Struct, field
 
-from decentral import formats
 from decentral.errors import ConfigError
-from decentral.state import Array, aligned_empty
-from decentral.storage import npz
+from decentral.state import Array, aligned_empty, drop_later_fields, rows, rows_of
+from decentral.storage import formats, npz
 from decentral.storage.folder import save_arrays
 from decentral.storage.records import BEST, Row, read_arrays, read_run_record
 from decentral.storage.run_record import AcceptedChange, AttemptEntry, Loss
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
+    from decentral.neighborhood import Neighborhood
 
 Verify = Callable[[list[Path], list[str]], bool]
 """A function that does the work of `intact`."""
@@ -98,8 +98,8 @@ class Checkpoint(Struct, eq=False):
             File 0 is `path`, and the `parts` follow.
         saturated: The number of entries of messages that were clipped.
         vectors: The number of vectors exchanged with each neighbor.
-        scale, errors, misses: The values of `runner.course.Course`.
-        approach, gradient_bound: What `runner.target_checks.TargetChecks` has stored.
+        scale, errors, misses: The values of `runner.judging.course.Course`.
+        approach, gradient_bound: What `runner.judging.target_checks.TargetChecks` has stored.
         coordinates: With problem.precondition, the fields of the `Coordinates` in which the state is given.
         rows: The last rows of the trace, if a target ended the run a few rounds before this state.
         origin: The digest that the function `origin` returns.
@@ -231,6 +231,46 @@ class Checkpoint(Struct, eq=False):
             return on_device
         is_usable = spare is not None and spare.size > npz.PIECE and spare.flags.carray
         return stored.read(numbers, spare if is_usable else None, device)
+
+    def restore(self, state: Any, hood: Neighborhood) -> None:
+        """Copy this rank's rows into the state, and restore the traffic counters."""
+        if self.kinds:
+            drop_later_fields(state, self.kinds)
+        if self.kinds and (needed := {name for name, *_ in rows(state)}) != self.kinds.keys():
+            has, needs = (", ".join(sorted(names)) for names in (self.kinds, needed))
+            raise self.unusable(
+                f"has the state of an older version of this method: it holds {has}, and the method needs {needs}"
+            )
+        index = {
+            "agents": hood.agents,
+            "known": hood.known,
+            "arcs": hood.arcs,
+            "samples": rows_of(hood.agents, self.sizes),
+        }
+        restored: list[Array] = []
+        for name, kind in self.kinds.items():
+            *path, last = name.split(".")
+            owner = state
+            for part in path:
+                owner = getattr(owner, part)
+            spare = getattr(owner, last)
+            if hood.device is not None or any(np.may_share_memory(spare, other) for other in restored):
+                spare = None
+            setattr(owner, last, None)  # A device frees the old array before it gets the new one.
+            restored.append(self.read(name, index[kind], spare, hood.device))
+            setattr(owner, last, restored[-1])
+        if self.arrays:  # Without them the method restarts, and what its `init` has sent counts.
+            hood.count_from()
+        hood.vectors += self.vectors
+        if hood.rank == 0:  # the totals are sums over the ranks, so only one rank continues them
+            hood.count_from(
+                hood.wire_bytes + self.wire_bytes,
+                hood.ideal_bits + self.ideal_bits,
+                hood.vectors,
+                hood.sent + self.transport_bytes,
+                self.saturated,
+                hood.down_bytes + self.down_bytes,
+            )
 
     def lacking(self, has: Callable[[Path], bool]) -> str:
         """Name the parts on private disks for which `has` is false, with their hosts, or return ""."""

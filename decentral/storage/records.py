@@ -14,13 +14,13 @@ from typing import IO, Any
 
 import numpy as np
 
-from decentral import formats
+from decentral._compat.run_records import upgrade
 from decentral.errors import ConfigError
 from decentral.roles import flat
 from decentral.state import Array
+from decentral.storage import formats
 from decentral.storage.folder import abandoned
 from decentral.storage.run_record import RunRecord
-from decentral.storage.upgrade import upgrade
 
 COLUMNS = (
     "round", "gradients", "wire_bytes", "ideal_bits", "vectors", "modelled_seconds", "seconds",

@@ -10,11 +10,8 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any
 
-from decentral import formats
+from decentral.storage import formats
 from decentral.storage.typed_json import JsonObject, optional
-
-UNLIMITED = 10**9
-"""The limit of a run with rounds = "auto"."""
 
 
 class Cause(StrEnum):
@@ -208,7 +205,7 @@ class Advice(JsonObject):
 
 
 class RunRecord(JsonObject):
-    """The content of run.json. `decentral.storage.upgrade.upgrade` makes one from the file of any release."""
+    """The content of run.json. `decentral._compat.run_records.upgrade` makes one from the file of any release."""
 
     # The identity of the run
     format: int = 1

@@ -21,9 +21,9 @@ from decentral.experiment import Experiment
 from decentral.experiment.samples import local_steps_key
 from decentral.loop import Setup
 from decentral.problems.device_samples import needs_whole_batches
-from decentral.report.comparison import priced
-from decentral.report.runs import Run, flat
-from decentral.report.tuned import COST_GOALS
+from decentral.report.reading.runs import Run, flat
+from decentral.report.reading.tuned import COST_GOALS
+from decentral.report.tables.comparison import priced
 from decentral.storage.run_record import Cause
 from decentral.study.moves import BATCH, LOCAL_STEPS, STEP_SIZE, Move, Moves
 from decentral.study.trials import BEYOND, Prices, Trial, Tuning, overshoots, prepared_on_cpu, ran, rank, retreats

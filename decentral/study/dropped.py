@@ -10,7 +10,7 @@ from typing import Any
 from decentral import algorithms
 from decentral.experiment import Experiment
 from decentral.experiment.parsing import as_plain_data, override
-from decentral.report.runs import flat
+from decentral.report.reading.runs import flat
 
 
 @dataclass(frozen=True)

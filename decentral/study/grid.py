@@ -33,7 +33,7 @@ from typing import Any
 from msgspec import Struct, field, to_builtins
 from msgspec.structs import replace
 
-from decentral import algorithms, compressors, data, formats
+from decentral import algorithms, compressors, data
 from decentral.algorithms.base import open_choices
 from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
@@ -48,11 +48,12 @@ from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import setup
 from decentral.registry import construct
-from decentral.report.comparison import Comparison, compared
-from decentral.report.runs import LISTED, STUDY, Run, check_study, listed_runs, read_runs, unlisted_runs
-from decentral.report.tidy import by_run, to_csv
-from decentral.report.tuned import StoredTuning
-from decentral.runner.relabel import relabel
+from decentral.report.reading.runs import LISTED, STUDY, Run, check_study, listed_runs, read_runs, unlisted_runs
+from decentral.report.reading.tuned import StoredTuning
+from decentral.report.tables.comparison import Comparison, compared
+from decentral.report.tables.tidy import by_run, to_csv
+from decentral.runner.resuming.relabel import relabel
+from decentral.storage import formats
 from decentral.storage.folder import Lock, write_text
 from decentral.storage.records import read_run_record
 from decentral.study.dropped import Dropped, dropped_keys, notes_on

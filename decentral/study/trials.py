@@ -25,7 +25,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from decentral import formats
+from decentral._compat import wrong_start
 from decentral.algorithms.base import freedoms
 from decentral.autotune.step_sizes import SINGLE
 from decentral.errors import ConfigError, DecentralError, FormatError, need
@@ -38,11 +38,11 @@ from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.preparation.prepare import setup
-from decentral.report.comparison import priced
-from decentral.report.runs import Run, cost_named, flat
-from decentral.report.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
-from decentral.report.tuned import COST_GOALS
-from decentral.storage import wrong_start
+from decentral.report.reading.runs import Run, cost_named, flat
+from decentral.report.reading.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
+from decentral.report.reading.tuned import COST_GOALS
+from decentral.report.tables.comparison import priced
+from decentral.storage import formats
 from decentral.storage.folder import Lock, busy, now
 from decentral.storage.recorder import unwritable
 from decentral.storage.run_record import RunRecord

@@ -11,13 +11,13 @@ from typing import Any
 import tomli_w
 from msgspec.structs import replace
 
+from decentral.algorithms.choice import Source
 from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
-from decentral.experiment.choice import Source
 from decentral.experiment.samples import local_steps_key
 from decentral.experiment.written import origin_of
-from decentral.report.runs import TUNED, Run
-from decentral.report.tuned import how_tuned
+from decentral.report.reading.runs import TUNED, Run
+from decentral.report.reading.tuned import how_tuned
 from decentral.storage.folder import write_text
 from decentral.study.grid import TUNED_KEYS, Study, tuned_case
 from decentral.study.moves import BATCH, STEP_SIZE

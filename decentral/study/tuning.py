@@ -24,9 +24,9 @@ from decentral.launcher import launched
 from decentral.logs import byte_text, number
 from decentral.metrics.names import METRICS, TEST_GROUPS
 from decentral.neighborhood.ranks import Ranks, kernel_threads
-from decentral.report.runs import TUNED, Run, cost_in_words, is_of_task
-from decentral.report.targets import direction_notes
-from decentral.report.tuned import COST_GOALS
+from decentral.report.reading.runs import TUNED, Run, cost_in_words, is_of_task
+from decentral.report.reading.targets import direction_notes
+from decentral.report.reading.tuned import COST_GOALS
 from decentral.storage.folder import write_text
 from decentral.study.complete_runs import CompleteRuns
 from decentral.study.grid import MOST_RUNS, TUNED_KEYS, tuned_case

@@ -28,17 +28,17 @@ from threadpoolctl import threadpool_limits
 from decentral import logs, runner
 from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
-from decentral.formats import FORMATS
 from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
-from decentral.runner.changed_inputs import family
-from decentral.runner.checkpoint_choice import Request
 from decentral.runner.driver import run_as_requested
-from decentral.runner.resume import done, set_aside_if_changed
+from decentral.runner.resuming.changed_inputs import family
+from decentral.runner.resuming.checkpoint_choice import Request
+from decentral.runner.resuming.resume import done, set_aside_if_changed
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
+from decentral.storage.formats import FORMATS
 from decentral.storage.recorder import write_record
 from decentral.storage.records import DONE, read_run_record, read_settings
 from decentral.storage.run_record import RunRecord

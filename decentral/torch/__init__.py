@@ -17,7 +17,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from decentral._compat import former_name
+from decentral._compat.imports import former_name
 from decentral.errors import ConfigError, install_command
 
 if TYPE_CHECKING:

@@ -45,10 +45,9 @@ from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.tensors import import_torch, tensor_of
 from decentral.preparation.prepare import setup
-from decentral.report.runs import Run
 from decentral.state import Array
 from decentral.storage.folder import save_arrays
-from decentral.storage.records import read_with_mean
+from decentral.storage.records import read_run_record, read_with_mean
 
 if TYPE_CHECKING:
     import torch
@@ -475,7 +474,9 @@ def _finished(folder: Path, final: dict[str, Array]) -> Experiment:
     Raises:
         ConfigError: If the run is not finished, or did not train a PyTorch model.
     """
-    record = Run.read(folder).run_record
+    record = read_run_record(folder)
+    if not record:
+        raise ConfigError(f"{folder} is not a run folder, because it has no run.json")
     e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
     if "x" not in final:
         raise ConfigError(

@@ -10,7 +10,7 @@ from decentral.transport.fragments import Courier
 class Endpoint:
     """What a transfer needs to send bytes. `remote` has the ranks on other hosts."""
 
-    buffers_there = False
+    has_device_buffers = False
     """Whether the MPI buffers are in device memory."""
     serial = 0
     """A number that is the same on all ranks of a neighborhood, and larger than that of their earlier ones."""
@@ -23,4 +23,4 @@ class Endpoint:
 
     def is_fragmented(self, rank: int) -> bool:
         """Return whether long messages to and from this rank travel in fragments. Shared memory needs none."""
-        return self._wants_fragments and rank in self.remote and not self.buffers_there
+        return self._wants_fragments and rank in self.remote and not self.has_device_buffers

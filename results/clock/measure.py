@@ -20,7 +20,7 @@ import torch
 
 import decentral
 from decentral.cli.bench.trainers import process_group
-from decentral.report.runs import Run
+from decentral.report.reading.runs import Run
 from decentral.runner.progress import Silent
 from results.lab import HOSTS, check_hosts, hosts, launch
 

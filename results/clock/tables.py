@@ -7,9 +7,9 @@ import tempfile
 from dataclasses import dataclass
 from functools import cache
 
-from decentral.report.figures import PAGE, blank, legend, styled
-from decentral.report.modelled_time import Network, timed
-from decentral.report.runs import Run
+from decentral.report.drawing.figures import PAGE, blank, legend, styled
+from decentral.report.reading.modelled_time import Network, timed
+from decentral.report.reading.runs import Run
 from results.build import markdown, save
 from results.clock import jitter, measure
 from results.clock.steps import SCHEMES, step_seconds

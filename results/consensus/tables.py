@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.runs import title_of
+from decentral.report.reading.runs import title_of
 from results.build import by, cost, costs, markdown, median, runs
 
 SIZES = (16, 64, 100, 1024)

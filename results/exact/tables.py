@@ -7,8 +7,8 @@ from functools import cache
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
-from decentral.report.runs import title_of
+from decentral.report.drawing.figures import COLORS, MARKERS, PAGE, blank, styled
+from decentral.report.reading.runs import title_of
 from results.build import band, by, costs, markdown, median, median_curve, runs, save
 
 study = cache(runs)

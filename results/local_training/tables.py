@@ -6,7 +6,7 @@ import csv
 from collections.abc import Sequence
 from typing import Any
 
-from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
+from decentral.report.drawing.figures import COLORS, MARKERS, PAGE, blank, styled
 from results.build import band, markdown, save
 from results.local_training import graphs
 from results.local_training.measure import COMPRESSORS, HERE, METHODS, VARIANTS

@@ -7,7 +7,7 @@ from functools import cache
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.figures import COLORS, METRICS, blank, styled
+from decentral.report.drawing.figures import COLORS, METRICS, blank, styled
 from results.build import band, by, markdown, runs, save
 
 METRIC, LEVEL = "grad_norm_sq_worst", 1e-10

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.figures import COLORS, PAGE, blank, styled
-from decentral.report.runs import title_of
+from decentral.report.drawing.figures import COLORS, PAGE, blank, styled
+from decentral.report.reading.runs import title_of
 from results.build import band, cost, costs, markdown, median, median_curve, runs, save
 
 METRIC = "grad_norm_sq_worst"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from decentral.report import Run
-from decentral.report.choice import Scales
-from decentral.report.comparison import compared
-from decentral.report.cost_plots import by_method_and_graph
-from decentral.report.plots import convergence
+from decentral.report.drawing.choice import Scales
+from decentral.report.drawing.cost_plots import by_method_and_graph
+from decentral.report.drawing.plots import convergence
+from decentral.report.tables.comparison import compared
 from results.build import band, by, by_method, markdown, runs, save
 
 GRAPHS, SAGA = "network/network-graphs.toml", "network/network-saga.toml"

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from decentral.report.figures import COLORS, PALETTE, blank, styled
+from decentral.report.drawing.figures import COLORS, PALETTE, blank, styled
 from results.build import RESULTS, markdown, save
 
 MARGINS = (0.10, 0.05, 0.01)

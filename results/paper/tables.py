@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.figures import COLORS, DASHES, PAGE, USUAL, blank, metric_label, styled
+from decentral.report.drawing.figures import COLORS, DASHES, PAGE, USUAL, blank, metric_label, styled
 from decentral.study import load
 from results.build import RESULTS, band, by, cost, costs, markdown, median, median_curve, runs, save
 

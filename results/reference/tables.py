@@ -5,10 +5,10 @@ from __future__ import annotations
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
 from decentral.report import Run, groups, read_runs, table
-from decentral.report.compare import number
-from decentral.report.figures import AXES, METRICS, PAGE, add_footnotes, blank, legend, looks_of, styled
-from decentral.report.notes import footnotes
-from decentral.report.runs import progress_of
+from decentral.report.drawing.figures import AXES, METRICS, PAGE, add_footnotes, blank, legend, looks_of, styled
+from decentral.report.reading.runs import progress_of
+from decentral.report.tables.compare import number
+from decentral.report.tables.notes import footnotes
 from results.build import RESULTS, markdown, save
 
 METRIC = "grad_norm_sq"

@@ -10,9 +10,9 @@ import topologies
 from decentral.graph.effective import effective_neighbors
 from decentral.graph.weights import mixing
 from decentral.report import Run, heat_map
-from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
-from decentral.report.plots import pictures
-from decentral.report.runs import title_of
+from decentral.report.drawing.figures import COLORS, MARKERS, PAGE, blank, styled
+from decentral.report.drawing.plots import pictures
+from decentral.report.reading.runs import title_of
 from results.build import band, by, by_method, cost, costs, markdown, median, runs, save
 
 study = cache(runs)

@@ -9,8 +9,8 @@ import decentral
 from decentral import experiment
 from decentral.autotune import step_sizes, surrogate
 from decentral.runner import Reason
-from decentral.runner.course import Course
-from decentral.runner.health import Cycle
+from decentral.runner.judging.course import Course
+from decentral.runner.judging.health import Cycle
 from tests.cases import p100
 
 RING = {"graph": "ring:24", "problem": {"name": "quadratic", "d": 6, "mu": 0.2, "L": 1.0}, "rounds": 3000}

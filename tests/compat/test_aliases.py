@@ -8,9 +8,9 @@ from unittest import mock
 import pytest
 
 import decentral
-from decentral import _compat
+from decentral._compat import imports
 from decentral.preparation import prepare
-from decentral.runner import attempt
+from decentral.runner.rounds import attempt
 
 pytestmark = pytest.mark.core
 
@@ -18,10 +18,10 @@ pytestmark = pytest.mark.core
 @pytest.mark.slow
 def test_every_entry_of_the_tables_exists():
     pytest.importorskip("torch", reason="PyTorch is not installed")
-    for target in {module for modules in _compat.MOVED.values() for module in modules.split()}:
+    for target in {module for modules in imports.MOVED.values() for module in modules.split()}:
         if target != "cli.bench.exchange":  # it starts MPI
             assert import_module(f"decentral.{target}").__name__ == f"decentral.{target}"
-    for old, new in _compat.RENAMED.items():
+    for old, new in imports.RENAMED.items():
         (module, name), (new_module, new_name) = old.split(":"), new.split(":")
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             assert getattr(import_module(f"decentral.{module}"), name) is getattr(

@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.runner import attempt, checkpoint_choice
+from decentral.runner.resuming import checkpoint_choice
+from decentral.runner.rounds import attempt
 from tests.compat.archives import unpacked
 from tests.compat.stored_examples import StopAfter, Stopped
 from tests.support.mpirun import MPIRUN, mpirun

@@ -7,11 +7,11 @@ from zlib import crc32
 import pytest
 
 from decentral import logs
+from decentral._compat.join_defaults import OtherRelease, Release, check_saved, choose_as
 from decentral.errors import DecentralError
 from decentral.torch.loop.choice import rules
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options
-from decentral.torch.loop.choice.releases import OtherRelease, Release, check_saved, choose_as
 from tests.compat.archives import unpacked
 
 RECORD_0_10 = unpacked("0.10.0") / "join-choices.json"

@@ -14,7 +14,8 @@ import pytest
 import decentral
 from decentral.data import load, new_rows
 from decentral.errors import DataError
-from decentral.runner import attempt, checkpoint_choice
+from decentral.runner.resuming import checkpoint_choice
+from decentral.runner.rounds import attempt
 from tests.compat.stored_examples import StopAfter, Stopped
 
 pytestmark = pytest.mark.core

@@ -1,4 +1,4 @@
-"""The layout: no import cycle among modules or packages, few top-level modules, and one home for each heavy package.
+"""The layout: layers, no import cycle among modules or packages, few top-level modules, and one home for each heavy package.
 
 Imports inside functions and under `TYPE_CHECKING` count. Components that a registry imports by name do not.
 """
@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import ast
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -27,6 +29,26 @@ HOMES = {
     "greenlet": {"decentral.torch"},
     "cupy": {"decentral.kernels.gpu"},
 }
+
+
+LAYERS = {
+    "base": "errors logs host launcher roles registry _version _compat",
+    "core": "kernels state random transport graph compressors neighborhood problems estimators algorithms loop",
+    "configuration": "data storage kinds metrics networks experiment timing",
+    "runs": "autotune self_check preparation runner",
+    "applications": "report testing study linear_model torch integrations cli __main__",
+}
+"""The parts of `decentral`, from the bottom up. docs/internals/architecture.md has the picture."""
+SERVED = {
+    "decentral._compat.first_reader": "decentral.data",
+    "decentral._compat.run_records": "decentral.storage",
+    "decentral._compat.wrong_start": "decentral.storage",
+    "decentral._compat.stored_graph": "decentral.preparation",
+    "decentral._compat.uneven": "decentral.report",
+    "decentral._compat.join_defaults": "decentral.torch",
+    "decentral._compat.training_states": "decentral.torch",
+}
+"""The modules for older releases that count as a part of the package that they serve."""
 
 
 def imported(node: ast.AST) -> Iterator[str]:
@@ -52,6 +74,8 @@ def imports() -> dict[str, set[str]]:
 
 def package(module: str) -> str:
     """decentral.compressors of decentral.compressors.quantize."""
+    if module in SERVED:
+        return SERVED[module]
     return ".".join(module.split(".")[: 2 if module.startswith("decentral.") else 1])
 
 
@@ -64,6 +88,50 @@ def test_no_cycle_among_packages() -> None:
     for module, found in imports().items():
         arrows.setdefault(package(module), set()).update(package(name) for name in found & FILES.keys())
     refuse_cycles({name: found - {name} for name, found in arrows.items()})
+
+
+def test_each_layer_imports_only_downward() -> None:
+    heights = {f"decentral.{part}": height for height, parts in enumerate(LAYERS.values()) for part in parts.split()}
+    heights["topologies"] = heights["decentral.data"]
+    heights["decentral"] = len(LAYERS)
+    assert set(map(package, FILES)) == set(heights)
+    arrows = [(module, name) for module, found in imports().items() for name in found & FILES.keys()]
+    assert [(module, name) for module, name in arrows if heights[package(name)] > heights[package(module)]] == []
+
+
+def test_the_picture_shows_the_layers() -> None:
+    picture = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8").split("```")[1]
+    for (layer, parts), box in zip(reversed(LAYERS.items()), re.split(r"├─+┤", picture), strict=True):
+        assert {layer, *parts.split()} - {"_version", "__main__"} <= set(re.findall(r"\w+", box))
+
+
+def test_the_core_runs_without_the_layers_above() -> None:
+    """This also sees what a registry imports by name."""
+    program = """
+import sys, numpy as np, networkx as nx
+from decentral import algorithms, estimators, loop
+from decentral.graph import Graph, mixing
+from decentral.neighborhood import InProcess
+from decentral.problems import Logistic
+
+graph = Graph.from_networkx(nx.path_graph(3))
+problem = Logistic(np.eye(6), np.array([1.0, -1] * 3), np.array([0, 2, 4, 6]))
+hood = InProcess(graph, mixing(graph))
+steps = {"step_size": 0.1, "dual_step": 0.2, "penalty": 0.1, "reference_step": 1.0, "relaxation": 0.5, "local_steps": 2}
+method = algorithms.build({"name": "lt-admm-cc", "compressor": {"name": "quantize"}} | steps)
+oracle = estimators.Oracle(problem, estimators.build({"name": "saga"}), hood.agents)
+*_, (_, state) = loop.rounds(loop.Setup(method, hood, oracle), 5)
+assert state.x.any()
+print(*sys.modules)
+"""
+    loaded = subprocess.run([sys.executable, "-c", program], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True)
+    parts = {package(module).removeprefix("decentral.") for module in loaded.stdout.split() if module in FILES}
+    assert parts <= {"decentral", *LAYERS["base"].split(), *LAYERS["core"].split()}
+
+
+def test_running_and_training_need_no_report() -> None:
+    users = {package(module) for module, found in imports().items() if "decentral.report" in map(package, found)}
+    assert users == {"decentral", "decentral.cli", "decentral.report", "decentral.study"}
 
 
 def test_the_folders_of_join_import_only_downward() -> None:
@@ -121,7 +189,7 @@ def test_join_and_compress_do_not_import_each_other() -> None:
 
 
 def test_few_modules_at_the_top() -> None:
-    assert len(list((ROOT / "decentral").glob("*.py"))) <= 14
+    assert len(list((ROOT / "decentral").glob("*.py"))) <= 11
 
 
 def test_topologies_is_imported_in_one_place() -> None:

@@ -20,7 +20,7 @@ from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.problems import Logistic, Problem
 from decentral.random import Key, Purpose
-from decentral.runner.checkpoint_choice import latest
+from decentral.runner.resuming.checkpoint_choice import latest
 from decentral.state import Agents, rows
 from decentral.storage import npz
 from decentral.storage.checkpoint import Checkpoint, save_part

@@ -11,8 +11,8 @@ import pytest
 import decentral
 from decentral.cli import main
 from decentral.errors import ConfigError
-from decentral.report.modelled_time import Network, timed
-from decentral.report.runs import Run
+from decentral.report.reading.modelled_time import Network, timed
+from decentral.report.reading.runs import Run
 
 pytestmark = pytest.mark.core
 

@@ -18,10 +18,10 @@ from rich.console import Console
 import decentral
 from decentral.cli import main
 from decentral.errors import ConfigError
-from decentral.report.compare import print_comparison
-from decentral.report.comparison import compared
 from decentral.report.html import page_of
-from decentral.report.latex import latex_table
+from decentral.report.tables.compare import print_comparison
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.latex import latex_table
 
 pytestmark = pytest.mark.core
 AGENTS, SAMPLES = 4, 20

@@ -4,10 +4,11 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.report import paper, plots
-from decentral.report.choice import AUTOMATIC
-from decentral.report.comparison import compared
-from decentral.report.graph_verdict import graph_verdict
+from decentral.report import paper
+from decentral.report.drawing import plots
+from decentral.report.drawing.choice import AUTOMATIC
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.graph_verdict import graph_verdict
 
 GRAPHS = ("path", "ring", "complete")
 METHODS = {"nids": "NIDS", "extra": "EXTRA", "no-communication": "No communication"}

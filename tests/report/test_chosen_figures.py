@@ -14,9 +14,10 @@ from matplotlib.figure import Figure
 import decentral
 from decentral import algorithms
 from decentral.errors import ConfigError
-from decentral.report import Group, Run, draw, figures, folder, groups, heat_map, plots, read_runs, report
+from decentral.report import Group, Run, draw, folder, groups, heat_map, read_runs, report
+from decentral.report.drawing import figures, plots
+from decentral.report.drawing.setting_plots import graph, graph_facts
 from decentral.report.escaping import for_latex, for_matplotlib, wrapped
-from decentral.report.setting_plots import graph, graph_facts
 
 FORMULA = r"rand\(_{1\%}, \tau = 5\) at $5"
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 import pytest
 
 import decentral
+from decentral._compat.uneven import uneven
 from decentral.report import Run, groups
-from decentral.report.comparison import compared
-from decentral.report.differences import differences, tuned_values
 from decentral.report.html import page_of
-from decentral.report.notes import UNTUNED
-from decentral.report.uneven import uneven
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.differences import differences, tuned_values
+from decentral.report.tables.notes import UNTUNED
 
 TO = {"grad_norm_sq_worst": 1e3}  # reached from the start
 GIVEN = {"step sizes": "given"}

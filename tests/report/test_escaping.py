@@ -15,14 +15,15 @@ from matplotlib.text import Text
 
 from decentral.cli.tables import _print_table
 from decentral.experiment import shell
-from decentral.report import cost_plots, groups, plots, read_runs, show, table
-from decentral.report.comparison import compared, of_rows
+from decentral.report import groups, read_runs, show, table
+from decentral.report.drawing import cost_plots, plots
+from decentral.report.drawing.figures import looks_of, render
 from decentral.report.escaping import for_latex
-from decentral.report.figures import looks_of, render
 from decentral.report.html import page_of
-from decentral.report.latex import latex_table
-from decentral.report.modelled_time import timed
-from decentral.report.tidy import by_run, to_csv
+from decentral.report.reading.modelled_time import timed
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.tidy import by_run, to_csv
 
 TO = {"grad_norm_sq": 1e-3}
 NAME = "_a$10_$20"

@@ -12,13 +12,14 @@ import pytest
 from matplotlib.figure import Figure
 
 import decentral
+from decentral._compat.uneven import uneven
 from decentral.errors import ConfigError
-from decentral.report import Run, common_target, draw, figures, groups, html, plots, read_runs, table
-from decentral.report.comparison import compared, of_rows
-from decentral.report.latex import latex_table
-from decentral.report.notes import cautions
-from decentral.report.targets import why_not
-from decentral.report.uneven import uneven
+from decentral.report import Run, common_target, draw, groups, html, read_runs, table
+from decentral.report.drawing import figures, plots
+from decentral.report.reading.targets import why_not
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.notes import cautions
 
 TO = {"grad_norm_sq": 1e-10}
 GRAPHS = ("ring", "torus", "barabasi-albert", "star")

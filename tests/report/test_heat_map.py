@@ -10,10 +10,11 @@ import numpy as np
 import pytest
 
 from decentral.errors import ConfigError
-from decentral.report import Run, cost_plots, groups, heat_map, plots, size_plots, table
-from decentral.report.comparison import compared
-from decentral.report.figures import looks_of, render
+from decentral.report import Run, groups, heat_map, table
+from decentral.report.drawing import cost_plots, plots, size_plots
+from decentral.report.drawing.figures import looks_of, render
 from decentral.report.html import page_of
+from decentral.report.tables.comparison import compared
 
 TO = {"gap": 1e-3}
 

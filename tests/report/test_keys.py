@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from decentral.report import Run
-from decentral.report.comparison import compared
-from decentral.report.latex import latex_table
-from decentral.report.tidy import by_run
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.tidy import by_run
 
 
 @pytest.fixture

@@ -13,12 +13,12 @@ from rich.console import Console
 import decentral
 from decentral.experiment import marks
 from decentral.report import Run, groups, show, table
-from decentral.report.comparison import compared, of_rows
-from decentral.report.figures import looks_of
+from decentral.report.drawing.figures import looks_of
 from decentral.report.html import page_of
-from decentral.report.latex import latex_table
-from decentral.report.notes import footnotes
-from decentral.report.tidy import by_run
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.notes import footnotes
+from decentral.report.tables.tidy import by_run
 
 pytestmark = pytest.mark.core
 

@@ -9,14 +9,14 @@ from rich.console import Console
 
 from decentral import report
 from decentral.errors import ConfigError
-from decentral.report.compare import show
-from decentral.report.comparison import compared, of_rows
-from decentral.report.cost_plots import aim
-from decentral.report.latex import latex_table
-from decentral.report.notes import cautions
-from decentral.report.plots import convergence
-from decentral.report.targets import stays, why_not
-from decentral.report.tidy import by_run
+from decentral.report.drawing.cost_plots import aim
+from decentral.report.drawing.plots import convergence
+from decentral.report.reading.targets import stays, why_not
+from decentral.report.tables.compare import show
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.notes import cautions
+from decentral.report.tables.tidy import by_run
 from decentral.study.trials import DIVERGED, judged
 
 MAXIMIZE = {"maximize": ["test_f1"]}

@@ -7,8 +7,8 @@ import decentral
 from decentral.algorithms import floors
 from decentral.estimators.optimizers import ADAMW_FLOOR
 from decentral.report import read_runs
-from decentral.report.recorded import recorded_notes
-from decentral.report.rows import table
+from decentral.report.tables.recorded import recorded_notes
+from decentral.report.tables.rows import table
 
 TO = {"grad_norm_sq_worst": 1e-14}
 SGD = {"optimizer": "sgd", "weight_decay": 0, "step_size": 0.02}

@@ -13,10 +13,10 @@ from matplotlib.text import Text
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import draw, groups, heat_map, html, paper, read_runs, report, table
-from decentral.report.choice import at_their_best
-from decentral.report.comparison import compared, of_rows
-from decentral.report.differences import tuned_values
-from decentral.report.latex import latex_table
+from decentral.report.drawing.choice import at_their_best
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.differences import tuned_values
+from decentral.report.tables.latex import latex_table
 
 TO = {"grad_norm_sq_worst": 1e-6}
 

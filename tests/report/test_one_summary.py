@@ -19,11 +19,11 @@ from rich.console import Console
 
 from decentral.cli.comparing import _print_csv
 from decentral.report import Run, heat_map, html, show, summary, table
-from decentral.report.compare import number, print_comparison
-from decentral.report.comparison import compared
 from decentral.report.escaping import for_latex
-from decentral.report.latex import latex_table
-from decentral.report.tidy import frame_of, to_json
+from decentral.report.tables.compare import number, print_comparison
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.tidy import frame_of, to_json
 from tests.all_cases import repetitions
 
 pytestmark = pytest.mark.core

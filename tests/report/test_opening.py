@@ -9,12 +9,12 @@ import pytest
 
 import decentral
 from decentral.report import Run
-from decentral.report.comparison import compared, priced
 from decentral.report.escaping import for_latex
-from decentral.report.groups import listed
 from decentral.report.html import page_of
-from decentral.report.tidy import to_json
-from decentral.report.verdict import opening, scope
+from decentral.report.reading.groups import listed
+from decentral.report.tables.comparison import compared, priced
+from decentral.report.tables.tidy import to_json
+from decentral.report.tables.verdict import opening, scope
 
 TASK = "4 agents on the graph ring:4 worked on "
 

@@ -10,13 +10,14 @@ from matplotlib.figure import Figure
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.report import Run, draw, groups, read_runs, size_plots, table
-from decentral.report.comparison import compared, of_rows
-from decentral.report.figures import add_footnotes
+from decentral.report import Run, draw, groups, read_runs, table
+from decentral.report.drawing import size_plots
+from decentral.report.drawing.figures import add_footnotes
 from decentral.report.html import page_of
-from decentral.report.latex import latex_table
-from decentral.report.notes import cautions
-from decentral.report.tidy import by_run
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.notes import cautions
+from decentral.report.tables.tidy import by_run
 
 TO = {"grad_norm_sq": 1e-10}
 STEPS = {"step_size": 0.1, "mixing_step": 1.0}

@@ -12,10 +12,11 @@ from matplotlib.figure import Figure
 from matplotlib.text import Text
 
 from decentral.cli import reporting
-from decentral.report import Run, cost_plots, draw, figures, groups, paper, plots, report, size_plots, table
-from decentral.report.choice import AUTOMATIC
-from decentral.report.comparison import compared
+from decentral.report import Run, draw, groups, paper, report, table
+from decentral.report.drawing import cost_plots, figures, plots, size_plots
+from decentral.report.drawing.choice import AUTOMATIC
 from decentral.report.html import page_of
+from decentral.report.tables.comparison import compared
 
 MEAN, WORST = "gap", "gap_worst"
 TO = {WORST: 1e-3}

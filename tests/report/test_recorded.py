@@ -11,7 +11,7 @@ import pytest
 
 import decentral
 from decentral.report import Run
-from decentral.report.comparison import Kind, compared
+from decentral.report.tables.comparison import Kind, compared
 
 LEAD = 'name = "lead", step_size = 0.05, mixing_step = 0.5, reference_step = 1.0'
 

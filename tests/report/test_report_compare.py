@@ -9,11 +9,11 @@ from rich.console import Console
 
 from decentral.errors import ConfigError
 from decentral.report import Run, common_target, parse_target, read_runs, show, table
-from decentral.report.comparison import of_rows
-from decentral.report.latex import latex_table
-from decentral.report.modelled_time import timed
 from decentral.report.note import Kind
-from decentral.report.notes import notes_on
+from decentral.report.reading.modelled_time import timed
+from decentral.report.tables.comparison import of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.notes import notes_on
 
 pytestmark = pytest.mark.core
 

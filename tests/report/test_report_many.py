@@ -13,18 +13,19 @@ import pytest
 from matplotlib.figure import Figure
 
 import decentral
+from decentral._compat.uneven import uneven
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
-from decentral.report import Group, Row, Run, cost_plots, groups, read_runs, report, show, summary, table
-from decentral.report.choice import at_their_best
-from decentral.report.comparison import compared, of_rows
-from decentral.report.figures import Picture, looks_of
+from decentral.report import Group, Row, Run, groups, read_runs, report, show, summary, table
+from decentral.report.drawing import cost_plots
+from decentral.report.drawing.choice import at_their_best
+from decentral.report.drawing.figures import Picture, looks_of
+from decentral.report.drawing.plots import convergence, pictures
 from decentral.report.html import page_of
-from decentral.report.latex import latex_table
-from decentral.report.plots import convergence, pictures
-from decentral.report.recorded import recorded_notes
-from decentral.report.tidy import by_run, to_csv
-from decentral.report.uneven import uneven
+from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.recorded import recorded_notes
+from decentral.report.tables.tidy import by_run, to_csv
 
 SEEDS = (1, 2, 3)
 
@@ -352,7 +353,7 @@ def test_files_of_figures_may_leave_their_titles_to_a_caption(
 ) -> None:
     figure = Figure()
     figure.suptitle("a title")
-    monkeypatch.setattr("decentral.report.plots.pictures", lambda *_: [Picture("gap", figure, "")])
+    monkeypatch.setattr("decentral.report.drawing.plots.pictures", lambda *_: [Picture("gap", figure, "")])
     for titles in (True, False):
         report(study, tmp_path, formats=["svg"], titles=titles)
         assert ("a title" in (tmp_path / "gap.svg").read_text()) == titles

@@ -11,9 +11,10 @@ import pytest
 from matplotlib.image import imread
 
 from decentral.errors import ConfigError
-from decentral.report import Group, Run, figures, groups, plots, read_runs, report, setting_plots, table
-from decentral.report.comparison import compared
+from decentral.report import Group, Run, groups, read_runs, report, table
+from decentral.report.drawing import figures, plots, setting_plots
 from decentral.report.html import _times, page_of
+from decentral.report.tables.comparison import compared
 
 NAMES = [
     "overview",

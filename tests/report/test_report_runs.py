@@ -7,9 +7,10 @@ import pytest
 
 import decentral
 from decentral.errors import BEGAN_AGAIN, ConfigError
-from decentral.report import Run, groups, plots, read_runs, report
-from decentral.report.modelled_time import Network, in_words, timed
-from decentral.report.targets import first_row
+from decentral.report import Run, groups, read_runs, report
+from decentral.report.drawing import plots
+from decentral.report.reading.modelled_time import Network, in_words, timed
+from decentral.report.reading.targets import first_row
 
 pytestmark = pytest.mark.core
 

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from decentral.report import Run
-from decentral.report.comparison import compared
-from decentral.report.graph_verdict import graph_verdict
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.graph_verdict import graph_verdict
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ import pytest
 from rich.console import Console
 
 from decentral.report import heat_map
-from decentral.report.compare import print_comparison
-from decentral.report.comparison import compared
-from decentral.report.tidy import by_run
+from decentral.report.tables.compare import print_comparison
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.tidy import by_run
 from tests.all_cases import repetitions
 
 METHODS, GRAPHS = ["A", "B", "C"], ["ring", "star", "torus"]

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.report.comparison import compared
 from decentral.report.note import Kind
+from decentral.report.tables.comparison import compared
 
 pytestmark = pytest.mark.filterwarnings("ignore::decentral.errors.RunWarning")
 RNG = np.random.default_rng(0)

@@ -10,11 +10,12 @@ from matplotlib.figure import Figure
 
 import decentral
 from decentral.errors import ConfigError, RunWarning
-from decentral.report import Run, draw, plots, table
-from decentral.report.comparison import compared
+from decentral.report import Run, draw, table
+from decentral.report.drawing import plots
 from decentral.report.html import page_of
-from decentral.report.latex import latex_table
-from decentral.report.tidy import by_run
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.latex import latex_table
+from decentral.report.tables.tidy import by_run
 
 WORST = "grad_norm_sq_worst"
 REMEDY = f'set record.metrics = ["grad_norm_sq", "{WORST}"]'

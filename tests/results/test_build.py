@@ -20,7 +20,7 @@ seeds = 2
 vary  = { graph.topology = ["complete:4", "path:20"] }
 """
 TABLES = """
-from decentral.report.figures import blank
+from decentral.report.drawing.figures import blank
 from results.build import by, cost, markdown, runs, save
 
 def rounds():

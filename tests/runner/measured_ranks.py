@@ -21,8 +21,9 @@ from decentral.data import lazy
 from decentral.metrics import objective, shared_models, snapshots
 from decentral.neighborhood import mpi_neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import attempt, metrics_traffic, output
+from decentral.runner.judging import metrics_traffic
 from decentral.runner.progress import Silent
+from decentral.runner.rounds import attempt, output
 from decentral.storage import checkpoint, final, npz
 from decentral.transport import mpi
 

@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 
 import decentral
-from decentral import formats
+from decentral._compat import wrong_start
 from decentral.errors import RunWarning
 from decentral.experiment import load
-from decentral.runner import Reason, advice, findings
+from decentral.runner import Reason
+from decentral.runner.judging import advice, findings
 from decentral.runner.outcome import Ending
-from decentral.storage import wrong_start
+from decentral.storage import formats
 from decentral.storage.run_record import RunRecord
 
 CONFIG = """

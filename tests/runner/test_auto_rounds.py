@@ -14,9 +14,10 @@ from decentral import kernels
 from decentral.errors import ConfigError, RunWarning
 from decentral.metrics.objective import Objective
 from decentral.neighborhood.ranks import Ranks
-from decentral.report.comparison import compared
-from decentral.runner import Silent, attempt
-from decentral.runner.target_checks import TargetChecks
+from decentral.report.tables.comparison import compared
+from decentral.runner import Silent
+from decentral.runner.judging.target_checks import TargetChecks
+from decentral.runner.rounds import attempt
 from decentral.transport.liveness import local_work
 from decentral.transport.watchdog import watch
 

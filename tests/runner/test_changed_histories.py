@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 import decentral  # noqa: E402
+from decentral.kinds.neural import sparse_interval  # noqa: E402
 from decentral.networks import task_kind  # noqa: E402
-from decentral.problems.neural import sparse_interval  # noqa: E402
-from decentral.runner import attempt  # noqa: E402
+from decentral.runner.rounds import attempt  # noqa: E402
 from tests.runner import plain_loop  # noqa: E402
 from tests.runner.histories import Mishap, edited  # noqa: E402
 from tests.runner.plain_loop import AGENTS, BATCH, ROUNDS_PER_EPOCH, TABLE, PlainLoop  # noqa: E402

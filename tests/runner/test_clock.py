@@ -11,7 +11,7 @@ from decentral.neighborhood import HEADER
 from decentral.neighborhood.meter import Meter
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import read_runs
-from decentral.report.modelled_time import timed
+from decentral.report.reading.modelled_time import timed
 
 EDGES = [
     (3, 0, 2.0, 7.0),

@@ -39,7 +39,7 @@ def refused(words, call):
 """
 
 GROUPS = """
-import decentral.runner.resume
+import decentral.runner.resuming.resume
 
 def resources():
     probes = [MPI.COMM_SELF.Dup() for _ in range(8)]
@@ -50,7 +50,7 @@ def resources():
 
 users = world.Split(0 if rank else MPI.UNDEFINED)
 if users:
-    decentral.runner.resume.LOCK_TIMEOUT = 60
+    decentral.runner.resuming.resume.LOCK_TIMEOUT = 60
     group = users.Split(rank % 2, -rank)
     own_message = group.irecv()
     folders = users.allgather(solve(rank % 2, group).folder)
@@ -156,7 +156,7 @@ def test_other_values_of_ranks_are_refused(function, ranks):
 
 
 def test_a_result_that_appears_during_the_wait_for_the_lock_is_checked(monkeypatch):
-    from decentral.runner import resume
+    from decentral.runner.resuming import resume
 
     experiment = decentral.configure(graph="ring:4", algorithm="nids", problem="quadratic", rounds=5)
     take = resume.take

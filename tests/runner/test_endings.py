@@ -12,7 +12,7 @@ from decentral.autotune import resolve
 from decentral.autotune.restarts import Candidate
 from decentral.errors import RunWarning
 from decentral.experiment import parse
-from decentral.runner import findings, health
+from decentral.runner.judging import findings, health
 from decentral.storage.run_record import Cause
 
 RNG = np.random.default_rng(0)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from decentral.algorithms import build
-from decentral.runner.final_checks import losses_if_unlearned
+from decentral.runner.judging.final_checks import losses_if_unlearned
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,11 @@ from decentral import experiment, runner
 from decentral.autotune import step_sizes as steps
 from decentral.metrics import rows as metrics
 from decentral.preparation import cache
-from decentral.report import compare
-from decentral.report.recorded import recorded_notes
-from decentral.report.runs import read_runs
-from decentral.runner import Reason, course, health
+from decentral.report.reading.runs import read_runs
+from decentral.report.tables import compare
+from decentral.report.tables.recorded import recorded_notes
+from decentral.runner import Reason
+from decentral.runner.judging import course, health
 from decentral.runner.outcome import Ending
 
 pytestmark = pytest.mark.core

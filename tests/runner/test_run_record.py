@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 import decentral
+from decentral._compat.run_records import upgrade
 from decentral.cli.preview import preview
 from decentral.errors import BEGAN_AGAIN, ConfigError
 from decentral.report import Run
@@ -17,7 +18,6 @@ from decentral.storage.recorder import write_record
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import Inputs, Loss, RunRecord
 from decentral.storage.typed_json import JsonObject
-from decentral.storage.upgrade import upgrade
 from tests.compat.archives import run_records
 
 ROOT = Path(__file__).parents[2]

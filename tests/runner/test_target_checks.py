@@ -12,8 +12,10 @@ import decentral
 from decentral.loop import rounds
 from decentral.metrics.objective import Objective
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import Silent, attempt, target_checks
-from decentral.runner.gradient_bound import GradientBound
+from decentral.runner import Silent
+from decentral.runner.judging import target_checks
+from decentral.runner.judging.gradient_bound import GradientBound
+from decentral.runner.rounds import attempt
 
 RNG = np.random.default_rng(1)
 LEVELS = RNG.choice(8, size=(2400, 5), p=0.5 ** np.arange(1, 9) / (1 - 0.5**8))

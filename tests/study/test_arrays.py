@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from decentral.report import read_runs
-from decentral.report.runs import progress_of
+from decentral.report.reading.runs import progress_of
 from decentral.study import grid
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from decentral.report import groups, read_runs, table
-from decentral.report.differences import differences
-from decentral.report.notes import cautions
+from decentral.report.tables.differences import differences
+from decentral.report.tables.notes import cautions
 from decentral.study import grid
 
 LEAD = 'name = "lead", step_size = 0.05, mixing_step = 0.5, reference_step = 1.0'

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from decentral.errors import ConfigError
-from decentral.runner import changed_inputs
-from decentral.runner.attempt import Attempt
+from decentral.runner.resuming import changed_inputs
+from decentral.runner.rounds.attempt import Attempt
 from decentral.study import grid
 
 pytestmark = pytest.mark.core

@@ -10,7 +10,7 @@ import pytest
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import Run
-from decentral.report.tuned import how_tuned
+from decentral.report.reading.tuned import how_tuned
 from decentral.study import grid
 from decentral.study.moves import BATCH, LOCAL_STEPS, STEP_SIZE, Moves
 from decentral.study.tuning import Search, prepare

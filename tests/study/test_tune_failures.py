@@ -12,7 +12,7 @@ import pytest
 import decentral
 from decentral.errors import DecentralError, RunWarning
 from decentral.report import read_runs
-from decentral.report.tuned import Tuned, how_tuned
+from decentral.report.reading.tuned import Tuned, how_tuned
 from decentral.study.trials import Tuning
 from tests.commands import Command
 

@@ -26,7 +26,7 @@ def blank_figures(monkeypatch):
     """A report builds its figures as usual, but their files show nothing."""
     from matplotlib.figure import Figure
 
-    from decentral.report import figures
+    from decentral.report.drawing import figures
 
     render = figures.render
     monkeypatch.setattr(figures, "fix_layout", lambda figure: None)

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import metrics_traffic
+from decentral.runner.judging import metrics_traffic
 from decentral.torch import Task
 from decentral.transport import collectives
 from tests.all_cases import long

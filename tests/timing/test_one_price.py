@@ -18,7 +18,7 @@ from decentral.cli.preview import preview
 from decentral.errors import ConfigError
 from decentral.experiment.assembly import build_graph
 from decentral.report import read_runs
-from decentral.report.comparison import priced
+from decentral.report.tables.comparison import priced
 
 METHODS = sorted(set(algorithms.NAMES) - {"kta"})  # It needs public samples.
 SAMPLES = [3, 9, 4, 12, 5, 7, 2, 6]

@@ -18,7 +18,7 @@ from decentral.algorithms.parts import WITH_PARTS, parts_of
 from decentral.cli.preview import preview
 from decentral.experiment.spacing import LARGE_MODEL, row_spacing
 from decentral.report import read_runs
-from decentral.report.modelled_time import Network, timed
+from decentral.report.reading.modelled_time import Network, timed
 from decentral.torch import Task
 
 ROUNDS = 6

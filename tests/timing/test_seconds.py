@@ -15,8 +15,8 @@ from decentral.cli.preview import preview
 from decentral.errors import DecentralError
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import read_runs
-from decentral.report.modelled_time import Network, timed
-from decentral.report.runs import Run
+from decentral.report.reading.modelled_time import Network, timed
+from decentral.report.reading.runs import Run
 from decentral.timing import mean
 from decentral.timing.timeline import Pace
 from tests.compat.archives import run_records

@@ -19,8 +19,8 @@ import decentral
 from decentral.errors import GraphError
 from decentral.graph import Graph
 from decentral.graph.summary import card
-from decentral.report import setting_plots
-from decentral.report.runs import Run
+from decentral.report.drawing import setting_plots
+from decentral.report.reading.runs import Run
 from decentral.storage.checkpoint import checkpoints
 from topologies import build
 

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import torch
 
 from decentral import logs
+from decentral._compat import join_defaults as releases
 from decentral.errors import ConfigError
 from decentral.launcher import note_exit, refuse_torchrun
 from decentral.neighborhood import Neighborhood
@@ -23,7 +24,6 @@ from decentral.torch.loop import joining
 from decentral.torch.loop.averaging import MeanInPlace, mean_model
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks import sharded_optimizers
-from decentral.torch.loop.choice import releases
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options, checked_interval
 from decentral.torch.loop.core.clipping import Progress

@@ -11,7 +11,7 @@ import decentral
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.kernels import columns
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.output import Output
+from decentral.runner.rounds.output import Output
 from decentral.storage import final, npz
 from tests.kernels.gpu import strict
 from tests.support.device import COMPRESSORS, advance, arrays, both, quadratic, start
@@ -41,7 +41,7 @@ def check_storage(ranks, folder, monkeypatch, final_models):
         patch.setattr(npz, "streamed", lambda array, take: take(array))
         whole = decentral.run(configured(f"{folder}/whole", device="cuda", record=record), ranks=ranks)
 
-    copied = {"save": [], "finish": [], "_restore": []}
+    copied = {"save": [], "finish": [], "restore": []}
 
     def watch(owner, name):
         function = getattr(owner, name)
@@ -58,14 +58,14 @@ def check_storage(ranks, folder, monkeypatch, final_models):
 
     watch(Output, "save")
     watch(Output, "finish")
-    watch(decentral.loop, "_restore")
+    watch(decentral.storage.checkpoint.Checkpoint, "restore")
     monkeypatch.setattr(npz, "PIECE", PIECE)
     monkeypatch.setattr(final, "SMALL", 0)
     monkeypatch.setattr("decentral.metrics.mean_model.COLUMNS", PIECE // 8)
     monkeypatch.setattr("decentral.neighborhood.neighborhood.PIECE", PIECE)
     decentral.run(configured(folder, device="cuda", record=record, rounds=2), ranks=ranks)
     resumed = decentral.run(configured(folder, device="cuda", record=record), ranks=ranks, resume=True)
-    assert max(copied["save"]) == max(copied["_restore"]) == PIECE
+    assert max(copied["save"]) == max(copied["restore"]) == PIECE
     # The mean takes all four agents' rows, in seven ranges of up to 143 columns.
     assert max(copied["finish"]) == {"agents": PIECE, "mean": 4 * 143}[final_models]
     if ranks.rank == 0:
@@ -81,7 +81,7 @@ def test_files_are_written_and_read_in_pieces(tmp_path, monkeypatch, final_model
 
 @pytest.mark.mpi
 def test_so_are_the_parts_of_ranks(tmp_path, monkeypatch):
-    monkeypatch.setattr("decentral.runner.output.LARGE", 0)
+    monkeypatch.setattr("decentral.runner.rounds.output.LARGE", 0)
     ranks = Ranks.start()
     check_storage(ranks, ranks.all_gather(str(tmp_path))[0], monkeypatch, "agents")
 

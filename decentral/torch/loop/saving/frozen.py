@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from decentral import formats
+from decentral.storage import formats
 from decentral.torch import tensors
 from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.ranks.job import Job

@@ -18,6 +18,7 @@ from zlib import crc32
 
 import torch
 
+from decentral._compat import training_states as migration
 from decentral.errors import ConfigError
 from decentral.torch import sharding, tensors
 from decentral.torch.loop.core.training import Training
@@ -25,7 +26,7 @@ from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.ranks.agents import Layout
 from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.ranks.sites import Sites
-from decentral.torch.loop.saving import checkpoint, frozen, migration, model_state, storage
+from decentral.torch.loop.saving import checkpoint, frozen, model_state, storage
 from decentral.torch.loop.saving.checkpoint import FOREIGN, checked
 
 Content = dict[str, Any]

@@ -26,9 +26,10 @@ from zlib import crc32
 import numpy as np
 import torch
 
-from decentral import formats, logs
+from decentral import logs
 from decentral.errors import ConfigError, RunWarning
 from decentral.neighborhood.ranks import Ranks
+from decentral.storage import formats
 from decentral.storage.folder import replaced
 from decentral.storage.newest import state_to_continue
 from decentral.torch.loop.ranks.sites import WITH_ALL

@@ -1,0 +1,1 @@
+"""The figures of a report. `figures` has their common style, and `plots` lists them."""

@@ -1,0 +1,238 @@
+"""What all figures have in common: the style of a two-column paper, colours, legends, sizes, file formats.
+
+Nothing here touches matplotlib's global state: figures are made as objects and drawn under STYLE.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from decentral.errors import listed, need
+from decentral.report.drawing.palette import PALETTE, hues_of
+from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
+from decentral.report.note import Note
+from decentral.report.reading.groups import Group, method_titles
+from decentral.report.reading.modelled_time import in_words
+from decentral.report.reading.runs import COST_WORDS, COSTS, cost_in_words, networks_of
+from decentral.report.wording import metric_in_words
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+MARK = "decentral report"  # written into every file that a report makes, so that it overwrites only its own
+FORMATS = ("png", "pdf", "svg")
+DPI = 200
+LINEWIDTH = 1.3
+COLUMN, PAGE = 3.5, 7.16  # inches: the widths of a column and of a page of two columns
+STYLE: dict[str, Any] = {
+    "font.size": 8, "axes.titlesize": 8, "axes.labelsize": 8, "legend.fontsize": 7.5, "legend.title_fontsize": 7,
+    "xtick.labelsize": 7, "ytick.labelsize": 7, "axes.linewidth": 0.6,
+    "axes.grid": True, "grid.color": "0.9", "grid.linewidth": 0.5, "axes.axisbelow": True,
+    "axes.spines.top": False, "axes.spines.right": False,
+    "xtick.major.width": 0.6, "ytick.major.width": 0.6, "ytick.minor.size": 0,
+    "legend.frameon": False, "legend.handlelength": 2.8, "lines.dash_capstyle": "butt",
+    "pdf.fonttype": 42, "svg.fonttype": "path", "svg.hashsalt": "decentral",
+    "text.usetex": False, "text.parse_math": True,  # `for_matplotlib` relies on both
+    "figure.autolayout": False, "figure.constrained_layout.use": False,  # `fix_layout` relies on both
+}  # fmt: skip
+
+COLORS = PALETTE[:9]
+DASHES = (  # one solid; each other has gaps through which a coinciding curve shows
+    (1, 0), (5, 1.6), (1.3, 1.3), (7, 1.6, 1.3, 1.6), (3, 1.5), (6, 1.4, 1.3, 1.4, 1.3, 1.4), (9, 3), (4, 4),
+    (1.6, 3),
+)  # fmt: skip
+MARKERS = "os^DvP><X"
+USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
+"""The methods whose colors are `COLORS`."""
+MANY = 36  # most labels in a legend; beyond that it names only the methods
+LEFT_OUT = 12  # most things that a caption names as left out
+AXES = {cost: COST_WORDS[cost] for cost in COSTS} | {"rounds": "rounds"}
+METRICS = {
+    "grad_norm_sq": r"$\Vert\nabla F(\bar x)\Vert^2$",
+    "consensus": "consensus error",
+    "gap": r"$F(\bar x)-F^\star$",
+    "grad_norm_sq_worst": r"$\max_i\Vert\nabla F(x_i)\Vert^2$",
+    "gap_worst": r"$\max_i F(x_i)-F^\star$",
+    "distance_sq": r"$\frac{1}{N}\Sigma_i\Vert x_i-x^\star\Vert^2$",
+    "loss": r"$F(\bar x)$",
+    "error_rate": "error rate",
+    "loss_agents": "loss of own models, mean of agents",
+    "loss_worst": "loss of own models, worst agent",
+    "total_error": r"total error $\sum_k\Vert e_k\Vert^2$",
+    "energy": "energy of the sent entries",
+    "test_loss": "test loss",
+    "test_error": "test error",
+    "test_perplexity": "test perplexity",
+    "test_loss_agents": "test loss, mean of agents",
+    "test_loss_worst": "test loss, worst agent",
+    "test_error_agents": "test error, mean of agents",
+    "test_error_worst": "test error, worst agent",
+}
+
+
+@dataclass(frozen=True)
+class Picture:
+    """A figure, the name of its file without suffix, what it shows, and the notes that concern only this figure."""
+
+    name: str
+    figure: Figure
+    caption: str
+    notes: Sequence[Note] = ()
+
+
+@dataclass(frozen=True)
+class Panel:
+    """A part of a figure: its title, and a function that draws it onto axes and returns the handles for a legend."""
+
+    title: str
+    draw: Callable[[Axes], list[Any]]
+
+
+def blank(width: float, height: float) -> Figure:
+    """An empty figure of a size in inches."""
+    make: type[Figure] = need("matplotlib.figure", "a figure").Figure
+    return make(figsize=(width, height), layout="constrained")
+
+
+def cost_label(cost: str, together: Iterable[Group]) -> str:
+    """The name of a cost on an axis, with the model of the time if all runs share it."""
+    if cost != "modelled":
+        return AXES.get(cost, COST_WORDS[cost])
+    runs = [run for group in together for run in group.runs if run.rows]
+    label, models = cost_in_words(cost, networks_of(runs)), set(map(in_words, runs))
+    model = models.pop() if len(models) == 1 else ""
+    return f"{label} ({model.removeprefix('seconds ')})" if model else label
+
+
+def metric_label(metric: str) -> str:
+    """A metric as a figure names it."""
+    return METRICS.get(metric, for_matplotlib(metric_in_words(metric)))
+
+
+def words_above(settings: str, width: float = PAGE) -> str:
+    """Format settings as the title of a panel of this width in inches."""
+    return for_matplotlib(wrapped(re.sub(r"\bagents=(\d+)", r"\1 agents", settings), round(15.5 * width)))
+
+
+def styled() -> Any:
+    """A context in which figures are drawn and saved in STYLE."""
+    return need("matplotlib", "a figure").rc_context(STYLE)
+
+
+def fix_layout(figure: Figure) -> None:
+    """Place the parts of a finished figure for good. Otherwise each `render` lays it out again, and draws it twice."""
+    engine = figure.get_layout_engine()
+    if engine is None:
+        return
+    with styled():
+        figure.set_dpi(DPI)
+        need("matplotlib.backends.backend_agg", "a figure").FigureCanvasAgg(figure)  # It remembers the sizes of texts.
+        engine.execute(figure)
+        figure.set_layout_engine(None)
+
+
+def render(figure: Figure, format: str = "png") -> bytes:
+    """The figure as a PNG of 200 dpi, a PDF or an SVG; the same figure gives the same bytes."""
+    metadata: dict[str, dict[str, str | None]] = {
+        "png": {"Software": MARK},
+        "pdf": {"Creator": MARK, "Producer": MARK, "CreationDate": None},
+        "svg": {"Creator": MARK, "Date": None},
+    }
+    out = io.BytesIO()
+    with styled():
+        figure.savefig(out, format=format, dpi=DPI, metadata=metadata[format])
+    return out.getvalue()
+
+
+def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
+    """Colour, dashes, marker and width of each label.
+
+    All lines have one width. Curves that coincide stay distinguishable, because later ones are dashed and the markers
+    of each start at another place. More than MANY are not named in a legend, but their methods are.
+    """
+    curves = list({group.label: group for group in together}.values())
+    titles = method_titles(together)
+    looks: dict[str, dict[str, Any]] = {}
+    hues = hues_of(curves)
+    if len(curves) > MANY and len(titles) == 1:
+        hues = hues[:1] * len(curves)
+    for k, (group, hue) in enumerate(zip(curves, hues, strict=True)):
+        color = PALETTE[hue % len(PALETTE)]
+        variant = hues[:k].count(hue)
+        marker = hue + 4 * (hue // len(COLORS)) + variant
+        taken = [look["marker"] for look in looks.values()]
+        while MARKERS[marker % len(MARKERS)] in taken and len(curves) <= len(MARKERS):
+            marker += 1
+        dashes = list(dict.fromkeys(hues)).index(hue) + variant + variant // len(DASHES)
+        looks[group.label] = {
+            "label": for_matplotlib(titles[group.method] if len(curves) > MANY else group.label),
+            "color": color,
+            "dashes": DASHES[dashes % len(DASHES)],
+            "marker": MARKERS[marker % len(MARKERS)],
+            "markevery": (0.03 + 0.2 * k / len(curves), 0.2),
+            "markersize": 3.8,
+            "markerfacecolor": "white" if (hue + variant) % 2 else color,
+            "markeredgewidth": 0.8,
+            "linewidth": LINEWIDTH,
+            "zorder": 2 + 0.01 * k,
+        }
+    return looks
+
+
+def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) -> None:
+    """A legend below the figure, with each label of the handles once."""
+    named = {_wrapped(handle.get_label(), width): handle for handle in handles}
+    columns = _legend_columns(named, width)
+    box = figure.legend(
+        named.values(), [""] * len(named), loc="outside lower center", ncols=columns, columnspacing=1.0, **look
+    )
+    for text, name in zip(box.get_texts(), named, strict=True):  # matplotlib < 3.10 drops labels that start with "_"
+        text.set_text(name)
+
+
+def add_footnotes(figure: Figure, notes: Sequence[str]) -> None:
+    """Make a figure of your own taller, and write notes below its legend. The figures of a report have none."""
+    width, height = figure.get_size_inches()
+    lines = [line for note in notes for line in wrapped(note, round(20 * width), break_on_hyphens=False).splitlines()]
+    if not lines:
+        return
+    added = 0.11 * len(lines) + 0.04
+    share = added / (height + added)
+    figure.set_size_inches(width, height + added)
+    figure.set_layout_engine("constrained", rect=(0, share, 1, 1 - share))
+    for below in figure.legends:  # an anchor would take the legend out of the layout
+        below.borderaxespad += 72 * added / STYLE["legend.fontsize"]
+    text = for_matplotlib("\n".join(lines))
+    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True)
+
+
+def not_shown(names: Iterable[str]) -> str:
+    """Return a sentence for the end of a caption that names what a figure leaves out, or ""."""
+    distinct = list(dict.fromkeys(names))
+    if not distinct:
+        return ""
+    return f" Not shown: {listed(distinct, LEFT_OUT, '; ')}."
+
+
+def legend_rows(looks: Mapping[str, dict[str, Any]], width: float) -> int:
+    names = {_wrapped(look["label"], width) for look in looks.values()}
+    return math.ceil(sum(1 + name.count("\n") for name in names) / _legend_columns(names, width))
+
+
+def _wrapped(name: str, width: float) -> str:
+    """A label in lines that fit into a legend of this width in inches."""
+    letters = int((width - 0.48) / 0.052)
+    return for_matplotlib(wrapped(from_matplotlib(name), letters, break_long_words=False, break_on_hyphens=False))
+
+
+def _legend_columns(names: Collection[str], width: float) -> int:
+    """Columns of a legend that fit into a width in inches: a handle, gaps and 0.062 inches per letter."""
+    column = 0.48 + 0.062 * max(len(as_typeset(from_matplotlib(name))) for name in names)
+    rows = math.ceil(len(names) / max(1, int(width / column)))
+    return math.ceil(len(names) / rows)

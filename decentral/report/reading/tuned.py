@@ -1,0 +1,70 @@
+"""Which values of a run `decentral tune` chose, and for which goal."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+import msgspec
+
+from decentral.report.reading.runs import STUDY, TUNED, Run
+
+COST_GOALS = ("rounds", "gradients", "bytes", "modelled", "seconds", "measured")
+"""The goals that are a cost of reaching a target. Any other goal is the final value of a metric."""
+
+
+class StoredTuning(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The entries of study.json in the folder of a tuned study. The table [study] describes them."""
+
+    tuned_for: str = ""
+    tuned_keys: dict[str, list[str]] = {}
+
+
+@dataclass(frozen=True)
+class Tuned:
+    """How a run was tuned.
+
+    Attributes:
+        goal: The cost or the metric of `tune --for`, or "" if the run is not part of a tuned study.
+        keys: The dotted keys whose values the trials chose. There are none for an untuned run of such a study.
+    """
+
+    goal: str = ""
+    keys: tuple[str, ...] = ()
+
+    @property
+    def metric(self) -> str:
+        """The metric whose final value was tuned, or "" if the goal is a cost."""
+        if self.goal in COST_GOALS:
+            return ""
+        return self.goal
+
+
+def how_tuned(run: Run) -> Tuned:
+    """Return what the study of a run says about its tuning."""
+    try:
+        content = json.loads((run.folder.parent / STUDY).read_text(encoding="utf-8"))
+        stored = msgspec.convert(content, StoredTuning)
+    except (OSError, ValueError, msgspec.ValidationError):
+        stored = StoredTuning()
+    if not stored.tuned_for:
+        return _from_folder_name(run)
+    if not run.is_tuned:
+        return Tuned(stored.tuned_for)
+    keys = stored.tuned_keys.get(run.settings.get("algorithm.name", ""), [])
+    return Tuned(stored.tuned_for, tuple(keys))
+
+
+def _from_folder_name(run: Run) -> Tuned:
+    """Earlier releases recorded the goal and the keys of --vary only in the name of the study: NAME-tuned-GOAL-KEY-KEY."""
+    _, separator, suffix = run.folder.resolve().parent.name.rpartition(f"{TUNED}-")
+    goal, *varied = suffix.split("-")
+    if not separator or goal not in (*COST_GOALS, *run.trace):
+        return Tuned()
+    # Tuning for a metric removes the target.
+    if goal not in COST_GOALS and any(key.startswith("target.") for key in run.settings):
+        return Tuned()
+    if not run.is_tuned:
+        return Tuned(goal)
+    names = ["step_size", *varied]
+    return Tuned(goal, tuple(key for key in run.settings if "." in key and key.rpartition(".")[2] in names))

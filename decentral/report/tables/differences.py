@@ -1,0 +1,222 @@
+"""The settings in which the rows of a comparison differ, as a table of values."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from decentral.algorithms.choice import Source
+from decentral.report.reading.groups import Group, in_words, value_in_words
+from decentral.report.reading.keys import ROLES
+from decentral.report.reading.runs import COMPRESSOR, SIZES, Run, flat
+from decentral.report.reading.tuned import how_tuned
+from decentral.report.tables.rows import Row
+from decentral.roles import Role
+
+STEP = re.compile(r"algorithm\.(step_size|\w+_step|relaxation)")
+CHOSEN_BY = "step sizes"
+TUNED = "tuned"
+ABSENT = "-"
+COLUMNS = {
+    "algorithm.local_steps": "local steps",
+    "algorithm.estimator.name": "estimator",
+    "algorithm.estimator.batch": "batch",
+    COMPRESSOR: "compressor",
+    "algorithm.momentum": "momentum",
+    CHOSEN_BY: CHOSEN_BY,
+}
+"""The settings that have a column of their own, with its heading. All others share the column "other"."""
+PLAIN_VALUES = {
+    "algorithm.local_steps": 1,
+    "algorithm.momentum": 0,
+    "algorithm.mixing_momentum": 0,
+    "algorithm.outer_momentum": 0,
+    "algorithm.probability": 1,
+    "algorithm.parts": 1,
+    "algorithm.delay": 0,
+    "algorithm.decay": 0,
+    "algorithm.warm_up": 0,
+    "algorithm.cosine": 0,
+    "algorithm.weight_decay": 0,
+    "algorithm.estimator.warm_up": 0,
+    "algorithm.estimator.cosine": 0,
+}
+"""The keys that only some methods have, with the value at which they do nothing."""
+FREEDOMS = {"over-relaxation": "over-relaxation", "a longer dual step": "long dual step"}
+"""The entries of `Run.freedoms` that no single key shows, with their names in the table."""
+NOT_COMPARED = ("algorithm.name", "algorithm.label", "algorithm.file", "algorithm.form", "published", *SIZES)
+"""The names, the marks or the column of the compressor show these."""
+
+
+@dataclass(frozen=True)
+class Differences:
+    """A table of text. It has no lines if the labels show all that differs.
+
+    Attributes:
+        headings: The name of each setting.
+        lines: The values under these headings, by the name of a row. Rows with the same label and values share a line.
+    """
+
+    headings: tuple[str, ...]
+    lines: dict[str, tuple[str, ...]]
+
+
+def differences(together: Sequence[Group]) -> Differences:
+    """Return the table of the settings in which these rows differ, and of who chose their step sizes."""
+    values = differing_values(together)
+    if not values:
+        return Differences((), {})
+    started = list(next(iter(values.values())))
+    values[CHOSEN_BY] = {group: _merged([chosen_by(run) for run in _started(group)]) for group in started}
+    columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values}
+    if other_keys := [key for key in values if key not in COLUMNS]:
+        columns["other"] = {group: _other_settings(values, other_keys, group) for group in started}
+    lines = {}
+    for label in dict.fromkeys(group.label for group in started):
+        cells = {
+            group: tuple(column[group] for column in columns.values()) for group in started if group.label == label
+        }
+        if len(set(cells.values())) == 1:
+            lines[label] = next(iter(cells.values()))
+        else:
+            lines |= {group.located: own for group, own in cells.items()}
+    return Differences(tuple(columns), lines)
+
+
+def differing_values(together: Sequence[Group]) -> dict[str, dict[Group, str]]:
+    """Return the value in each row, for each key that differs between the rows and that their names do not show."""
+    settings = {group: [_used_settings(run) for run in _started(group)] for group in together if _started(group)}
+    keys = dict.fromkeys(key for of_runs in settings.values() for of_run in of_runs for key in of_run)
+    found = {}
+    for key in keys:
+        texts = {group: _merged([one.get(key) for one in of_runs]) for group, of_runs in settings.items()}
+        distinct = set(texts.values())
+        if key.startswith(("algorithm.", "problem.")) and key not in COLUMNS:
+            distinct.discard(ABSENT)  # Another method or problem has other keys.
+        if len(distinct) > 1 and not _is_in_names(key, list(settings)):
+            found[key] = texts
+    return found
+
+
+def chosen_by(run: Run) -> str:
+    """Return who chose the step sizes: "tuned", a `Source`, "auto" if an old run does not say, or "given, " and a source."""
+    if run.is_tuned or how_tuned(run).goal:  # In a tuned study, automatic values have competed with the trials.
+        return TUNED
+    sources = {}
+    for key, value in run.settings.items():
+        if STEP.fullmatch(key) and key != "algorithm.relaxation":
+            sources[key] = str(Source.GIVEN)
+            if value == "auto":
+                sources[key] = "auto"
+            if recorded := run.run_record.sources.get(key.removeprefix("algorithm.")):
+                sources[key] = recorded[0]
+    main = sources.get("algorithm.step_size", ABSENT)
+    if main not in (Source.GIVEN, ABSENT):
+        return main
+    ways = sorted(set(sources.values()) - {Source.DEFAULT}, key=lambda way: (way != Source.GIVEN, way))
+    return ", ".join(ways) or ABSENT
+
+
+def _started(group: Group) -> list[Run]:
+    return [run for run in group.runs if run.settings and not run.refused]
+
+
+def _used_settings(run: Run) -> dict[str, object]:
+    """Return the settings that decide a run's result, with the values that it took for "auto", but no step sizes."""
+    record = run.run_record
+    settings: dict[str, object] = {"algorithm.estimator.name": "full", **PLAIN_VALUES}
+    for key, value in run.settings.items():
+        if key.startswith("algorithm.") or ROLES.of(key) in (Role.FROM_THE_START, Role.FROM_NOW_ON):
+            settings[key] = value
+    settings |= flat(record.parameters, "algorithm.")
+    for key in _unused_keys(run) - PLAIN_VALUES.keys():
+        del settings[key]
+    if record.data.name and "data.name" in settings:
+        settings["data.name"] = record.data.name  # After a fallback, this is not the configured one.
+    for key, plain in PLAIN_VALUES.items():
+        settings[key] = settings[key] or plain  # False and 0.0 are the same as 0.
+    sizes = [in_words(key, settings[key]) for key in SIZES if settings.get(key)]
+    settings[COMPRESSOR] = " ".join([str(settings.get(COMPRESSOR, "identity")), *sizes]).replace("identity", "none")
+    settings[CHOSEN_BY] = chosen_by(run)
+    for freedom, name in FREEDOMS.items():
+        if freedom in (run.freedoms or ()):
+            settings[name] = True
+    return {key: value for key, value in settings.items() if key not in NOT_COMPARED and not STEP.fullmatch(key)}
+
+
+def _unused_keys(run: Run) -> set[str]:
+    """Return the parameters that the form of a run's method does not use. They have no recorded source."""
+    record = run.run_record
+    if not record.sources:
+        return set()
+    scalars = [key for key, value in record.parameters.items() if not isinstance(value, dict)]
+    return {f"algorithm.{key}" for key in scalars if key not in record.sources} - set(NOT_COMPARED)
+
+
+def _is_in_names(key: str, together: Sequence[Group]) -> bool:
+    """Whether the places show a key, or the labels of each method do."""
+    if key.endswith("seed") and len({repr(group.seeds) for group in together}) == 1:
+        return True
+    table = key.partition(".")[0]
+    if key in together[0].place or (table == "graph" and "graph.topology" in together[0].place):
+        return True
+    keys = [key]
+    if key == COMPRESSOR:
+        keys += SIZES
+    if table == "graph":
+        keys.append("graph.topology")
+    by_method: dict[str, set[str]] = {}
+    for group in together:
+        by_method.setdefault(group.method, set()).add(repr([group.own.get(name) for name in keys]))
+    return all(len(values) > 1 for values in by_method.values())
+
+
+def _merged(values: Sequence[object]) -> str:
+    """Return one text for the values of a row's seeds, such as "5", "5 to 8" or "saga or sgd"."""
+    known = [value for value in values if value is not None]
+    numbers = [value for value in known if isinstance(value, int | float)]
+    if len(set(numbers)) > 2:
+        return f"{value_in_words(min(numbers))} to {value_in_words(max(numbers))}"
+    return " or ".join(sorted({value_in_words(value) for value in known})) or ABSENT
+
+
+def _other_settings(values: dict[str, dict[Group, str]], keys: Sequence[str], group: Group) -> str:
+    """Return a row's values of these keys, such as "parts=6, dtype=float32", without those that do nothing."""
+    texts = []
+    for key in keys:
+        value = values[key][group]
+        if value not in (ABSENT, str(PLAIN_VALUES.get(key))):
+            texts.append(f"{key.removeprefix('algorithm.').removesuffix('.name')}={value}")
+    return ", ".join(texts) or ABSENT
+
+
+def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
+    """Return (label, setting, values as text) for tuned rows and for values that the labels leave out, method by method.
+
+    For "auto", the value is that of the run of median length.
+    """
+    lines = []
+    for group in sorted((row.group for row in rows if not row.refused), key=lambda group: group.label):
+        run = group.middle
+        keys = set(group.tuned)
+        if group.is_tuned:
+            keys |= {key for key, value in run.settings.items() if value == "auto" or STEP.fullmatch(key)}
+        used = flat(run.run_record.parameters, "algorithm.")
+        values = dict(run.settings)
+        for chosen in how_tuned(run).keys:
+            below = {key for key in run.settings if key.startswith(f"{chosen}.")}  # as of algorithm.compressor
+            keys |= below or {chosen}
+            values.setdefault(chosen, used.get(chosen))  # config.toml omits some keys that have their default
+        keys -= _unused_keys(run)
+        given, searched = [], []
+        for key in filter(keys.__contains__, values):
+            if values[key] != "auto":
+                given.append(in_words(key, values[key]))
+            elif isinstance(used.get(key), int | float):
+                searched.append(in_words(key, used[key]))
+        if searched:
+            given.append(f"auto: {', '.join(searched)}")
+        if given:
+            lines.append((group.label, group.where, ", ".join(given)))
+    return lines

@@ -1,0 +1,66 @@
+"""The verdict of a study that varies the graph: the graph that is the best for the most methods."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from decentral.report.drawing.cost_plots import by_method_and_graph
+from decentral.report.reading.groups import listed
+from decentral.report.tables.columns import Column
+from decentral.report.tables.comparison import Comparison
+from decentral.report.tables.order import TIE, Standing, standing
+from decentral.report.tables.verdict import NOUNS, Lead, lead_in, ranked_costs
+
+
+def graph_verdict(comparison: Comparison) -> list[str]:
+    """Return a paragraph on the graphs, or [] if there are none to compare.
+
+    It ranks them by the first two costs of the verdict on the methods, or by the main metric at a budget.
+    The worst graph is named for the first cost, if it is the worst for all methods.
+    """
+    if comparison.budget:
+        quantities = {f"{comparison.metrics[0]} {comparison.aim}": comparison.columns[0]}
+    else:
+        by_key = {column.key: column for column in comparison.columns}
+        quantities = {NOUNS[cost]: by_key[cost] for cost in ranked_costs(comparison.rows)[:2]}
+    sentences: list[str] = []
+    for noun, column in quantities.items():
+        standings = _standings(comparison, column)
+        if not standings:
+            continue
+        worst: list[str] = []
+        if not sentences:
+            worst = [graph for graph in standings[0].worst if all(graph in one.worst for one in standings)]
+        sentences.append(_sentence(noun, lead_in(standings), sorted(worst)))
+    if not sentences:
+        return []
+    return [" ".join(sentences)]
+
+
+def _standings(comparison: Comparison, column: Column) -> list[Standing]:
+    """Order the graphs for each method that communicates. Return [] if no method has a value in the column."""
+    results = {row.group: cell.bounds for row, cell in zip(comparison.rows, column.cells, strict=True)}
+    contests = []
+    for rows in by_method_and_graph(comparison.rows).values():
+        communicating = {graph: row for graph, row in rows.items() if not row.group.middle.is_isolated}
+        contest = {graph: bounds for graph, row in communicating.items() if (bounds := results[row.group])}
+        if len(contest) > 1:
+            contests.append(contest)
+    if not any(bounds.has_value for contest in contests for bounds in contest.values()):
+        return []
+    tie = TIE
+    if comparison.budget:
+        tie = 0
+    return [standing(contest, tie) for contest in contests]
+
+
+def _sentence(noun: str, lead: Lead, worst: Sequence[str]) -> str:
+    if not lead.wins:
+        text = f"the runs do not decide between the graphs {listed(lead.names)}"
+    elif len(lead.names) == 1:
+        text = f"the best graph is {listed(lead.names)}{lead.share('for', 'methods')}"
+    else:
+        text = f"the best graphs are {listed(lead.names)}{lead.share('for', 'methods')}"
+    if worst:
+        text += f", and the worst is {listed(worst)}"
+    return f"By {noun}, {text}."

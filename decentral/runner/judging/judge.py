@@ -1,0 +1,231 @@
+"""The judge decides how an attempt ends, for which cause, and whether the run restarts.
+
+It applies rules at three times. They are chosen once, for the kind of run:
+
+    at each row of the trace       `stopping` for the target, and `health` for a failure
+    between the rows               `target_checks`, with rounds = "auto"
+    after the last round           `final_checks`, which may still fail the attempt
+    once the ending is certain     `hindsight` and `findings`, which name the cause of a poor result
+
+All ranks reach the same ending. Only rank 0 has the whole trace, so only it applies the last two.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+
+from decentral import logs
+from decentral.errors import ConfigError
+from decentral.estimators import LOCAL
+from decentral.experiment.schema import Experiment
+from decentral.runner.judging import final_checks, findings, health, hindsight, task_faults
+from decentral.runner.judging.course import STALL_WARM_UP, Course
+from decentral.runner.judging.final_checks import WORSE, End
+from decentral.runner.judging.stopping import Stopping
+from decentral.runner.judging.target_checks import OF_WORST, TargetChecks
+from decentral.runner.outcome import Ending, Reason
+from decentral.runner.rounds.output import Output
+from decentral.storage import final
+from decentral.storage.records import Row
+from decentral.storage.run_record import Cause
+
+log = logs.Logger(__name__)
+FAR_LONGER = 10
+"""A run warns if its forecast is this multiple of the rounds that it expected."""
+FUTILE_RESTARTS = 2
+"""With rounds = "auto", a run ends after so many restarts in a row that stall without halving the least error."""
+STALLS = (Reason.STALLED, Reason.ERROR_REGREW)
+
+
+class Judge:
+    """The judge of one attempt on one rank. All methods but `forecast` are COLLECTIVE.
+
+    Attributes:
+        has_warned: Whether this or an earlier attempt has warned that the run takes far longer than expected.
+    """
+
+    def __init__(self, experiment: Experiment, output: Output, has_warned: bool):
+        self.experiment = experiment
+        self.output = output
+        self.has_warned = has_warned
+        self.course = Course(experiment, output.setup, output.metrics, output.start)
+        self.stopping = Stopping(experiment.target, output.metrics.maximized, output.metrics.objective)
+        self.checks = TargetChecks(self.course, output.row_rounds, output.start)
+        self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
+        self._progress_rules = self._choose_progress_rules()
+        self._final_rules = final_checks.rules_for(experiment, output.setup)
+
+    def _choose_progress_rules(self) -> list[health.Rule]:
+        course = self.course
+        setup = course.setup
+        if self.experiment.has_auto_rounds:
+            return health.out_of_reach_rules(course, self.forecast, self._norm_of_mean)
+        is_searched = setup.expected is not None or setup.may_restart
+        has_floor = setup.method.floor or setup.oracle.estimator.name in ("sgd", *LOCAL)
+        if is_searched and setup.problem.convex and setup.schedule is None and not has_floor:
+            return [health.Regrowth(course), health.Cycle(course)]
+        return []
+
+    def _norm_of_mean(self, index: int) -> float:
+        return final.norm_of_mean(self.output.metrics.snapshots.models(index), self.output.setup.hood)
+
+    def examine(self, index: int, row: Row) -> Ending | None:
+        """Return the ending at row `index` of the last evaluation, if any. The row may gain its worst agent."""
+        with self.output.overhead.counting("metrics"):
+            if ending := health.first_ending(self._divergence_rules, index, row):
+                return ending
+            if self.stopping.lacking(row):
+                row |= self._worst_at_target(index, row)
+            if self.stopping.is_reached(row):
+                self._follow_best(row)
+                return Ending(Reason.TARGET_REACHED, int(row["round"]))
+            self.checks.note_miss(row)
+            if not self.output.records(int(row["round"])):
+                return None
+            ending = self._check_progress(index, row)
+            is_at_limit = self.experiment.has_auto_rounds and row["round"] == self.output.end
+            if is_at_limit or (ending and self.leaves_models(ending)):
+                row |= self.stopping.worst(row, self.output.metrics.models_of(index))
+        return ending or self._follow_best(row)
+
+    def _worst_at_target(self, index: int, row: Row) -> Row:
+        """Return the metrics of the worst agent that a row lacks, or nothing if they miss the target."""
+        found = self.checks.worst.get(int(row["round"]))
+        if found is None:
+            return self.stopping.confirm(row, self.output.metrics.models_of(index))
+        if self.stopping.is_reached({OF_WORST: found}):
+            return {OF_WORST: found}
+        self.stopping.suspected = {OF_WORST: found}
+        return {}
+
+    def _check_progress(self, index: int, row: Row) -> Ending | None:
+        if self.experiment.has_auto_rounds and int(row["round"]) not in self.output.row_rounds:
+            return None  # Only max_rounds has made this row, and a run with a higher limit must end alike.
+        if not self._progress_rules or not self.course.note(row):
+            return None
+        ending = health.first_ending(self._progress_rules, index, row)
+        if ending is None and self.experiment.has_auto_rounds:
+            self._warn_if_late(row)
+        return ending
+
+    def _follow_best(self, row: Row) -> Ending | None:
+        """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
+        best = self.output.best
+        metrics = self.output.metrics
+        if not metrics.keeps_mean or metrics.shared.mean is None:
+            return None
+        if best.update(row):
+            self.output.keep_best(metrics.shared.mean.models)
+        if not best.ends_run:
+            return None
+        why = f"stopped early: {best.metric} has not improved since round {best.round}"
+        return Ending(Reason.STOPPED_EARLY, int(row["round"]), why)
+
+    def forecast(self, row: Row) -> float:
+        """Return the rounds from the latest row to the target, at the measured rate, or infinity if they are unknown."""
+        if not self.experiment.has_auto_rounds or not row:
+            return math.inf
+        return self.course.forecast(row, self.stopping.suspected)
+
+    def _warn_if_late(self, row: Row) -> None:
+        course = self.course
+        setup = course.setup
+        if self.has_warned or setup.expected is None or not course.begins_span:
+            return
+        if course.age < max(STALL_WARM_UP, setup.expected / 2):  # The early rate says little.
+            return
+        total = course.age + self.forecast(row)
+        needs = f"needs about {total:,.0f} rounds at its present rate"
+        if total == math.inf:
+            total = course.age
+            needs = f"is not approaching its target after {total:,} rounds"
+        if total <= FAR_LONGER * setup.expected:
+            return
+        self.has_warned = True
+        warning = f"the run expected about {setup.expected:,.0f} rounds, but {needs}"
+        if not self.experiment.max_rounds:
+            warning += ". max_rounds sets a limit"
+        log.warning(warning)
+
+    def leaves_models(self, ending: Ending) -> bool:
+        """Whether the models at the row of this ending are worth keeping."""
+        if not ending.reason.blames_step_sizes:
+            return True
+        if ending.reason not in STALLS or not self.experiment.target:
+            return False
+        allowed = self.course.errors.first
+        if self.experiment.has_auto_rounds:  # Its error counts the disagreement, which is zero at first.
+            allowed *= WORSE
+        return self.course.error <= allowed
+
+    def after_last_round(self, end: End) -> Ending:
+        """Return the ending of an attempt that has made all its rounds."""
+        with self.output.overhead.counting("metrics"):
+            for rule in self._final_rules:
+                if ending := rule(self.course, end):
+                    return ending
+        if self.experiment.has_auto_rounds:
+            why = f"round {end.round}: the run has used up max_rounds = {self.experiment.max_rounds}"
+            return Ending(Reason.FINISHED, end.round, why, Cause.ROUND_LIMIT)
+        return Ending(Reason.FINISHED, end.round)
+
+    def review(self, ending: Ending, end: End) -> Ending:
+        """Return the final form of an ending, and enter its cause and the warnings in the run's record."""
+        output = self.output
+        if self.experiment.kind.is_task:
+            with output.overhead.counting("control"):
+                ending = task_faults.with_true_cause(ending, output.setup)
+        if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
+            return ending
+        if ending.reason is Reason.TARGET_REACHED and output.row_rounds.thins_out:
+            output.record.last_miss = self.checks.approach.last_miss
+        entry = output.attempts[-1]
+        if ending.reason in STALLS and self.course.errors:
+            entry.least_error = self.course.errors.least
+        if end.x is not None and self.experiment.target:
+            entry.miss = min(self.course.miss(end.last_row, self.experiment.target), 1e300)
+        if ending.reason.blames_step_sizes:
+            ending = self._with_consequence(ending, end)
+        with output.overhead.counting("metrics"):
+            final_checks.measure(self.course, ending, end, output.record)
+            output.warnings += final_checks.warnings(self.course, ending, end, output.best)
+        if output.recorder and not ending.restarts:
+            with suppress(OSError, ConfigError):  # The result stands, even if its trace cannot be read.
+                result = findings.Result(output.experiment, output.record, ending, self._began_untrained())
+                if result.should_have_converged:
+                    result.ending = ending._replace(cause=hindsight.cause(self.course, end, result.trace))
+                findings.enter(result)
+        return ending
+
+    def _with_consequence(self, ending: Ending, end: End) -> Ending:
+        """Decide what follows an instability. Only that is answered by a restart, which takes smaller steps."""
+        e = self.experiment
+        may_restart = self.output.setup.may_restart
+        if not e.has_auto_rounds:
+            return ending._replace(restarts=may_restart)
+        if may_restart and ending.round >= self.output.end:
+            ending = ending._replace(
+                detail=f"{ending.detail}. max_rounds = {e.max_rounds} leaves no round for a restart"
+            )
+        elif may_restart and self._restarts_were_futile():
+            ending = ending._replace(detail=f"{ending.detail}. Restarts with smaller steps have not helped")
+        elif may_restart:
+            return ending._replace(restarts=True)
+        if end.x is not None:
+            return ending._replace(reason=Reason.OUT_OF_REACH)
+        return ending
+
+    def _restarts_were_futile(self) -> bool:
+        errors = [entry.least_error for entry in self.output.attempts if entry.reason != Reason.AGENTS_LOST]
+        earlier = [error for error in errors[:-FUTILE_RESTARTS] if error is not None]
+        if not earlier:
+            return False
+        return all(error is not None and error > min(earlier) / 2 for error in errors[-FUTILE_RESTARTS:])
+
+    def _began_untrained(self) -> bool:
+        """A checkpoint, a PyTorch module and given weights other than zero may all be fitted already."""
+        x0 = self.experiment.x0
+        if self.output.start is not None or x0 == "model":
+            return False
+        return x0 == "random" or isinstance(x0, float) or not self.output.setup.start.any()

@@ -1,0 +1,214 @@
+"""Find the first round at the target, although the rows of a run with rounds = "auto" are far apart.
+
+A *check* is a snapshot between two rows. It enters the trace only if it meets the target. After each row, the checks begin
+halfway to the round in which the target is expected, and are of one of two kinds:
+
+    screened    For a target on the gradient norm, every round is a check. `GradientBound` rules out nearly all of them,
+                and only the others cost a pass over the data.
+    plain       For any other target, a check is evaluated as a row, and the next one is again halfway.
+
+No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import asdict, dataclass
+from typing import Any
+
+import numpy as np
+
+from decentral.algorithms.run_length import RowRounds
+from decentral.metrics.mean_model import Travel
+from decentral.metrics.names import WORST
+from decentral.runner.judging.course import Course
+from decentral.runner.judging.gradient_bound import GradientBound
+from decentral.runner.judging.stopping import AGENTS_AT_ONCE
+from decentral.state import Agents, Array
+from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.records import Row
+
+OF_MEAN = "grad_norm_sq"
+OF_WORST = WORST[OF_MEAN]
+FIRST_CHECK = 2
+"""This round gives the first estimate of the rate, which a run needs if it ends before its second row."""
+LEAST_SPACING = 0.02
+"""Plain checks are at least this share of the rounds apart."""
+FALSE_ALARMS = 24
+"""After so many screened checks have cost a pass in vain, each further one is followed by `LEAST_SPACING`."""
+
+
+@dataclass
+class Approach:
+    """How near the run has come to its target. A *factor* is the value of a metric divided by its level.
+
+    Attributes:
+        next_check: The first round from which checks are due.
+        last_miss: The last round that is known to miss the target.
+    """
+
+    next_check: int = FIRST_CHECK
+    last_miss: int = 0
+    largest_factor: float = 1.0
+    least_factor: float = math.inf
+    false_alarms: int = 0
+
+    def rounds_left(self, k: int) -> float:
+        """Return the rounds to the target at the mean rate of the first k. Runs slow down, so this is seldom too many."""
+        if self.least_factor <= 1:
+            return 0.0
+        if not self.least_factor < self.largest_factor:
+            return math.inf
+        return k * math.log(self.least_factor) / math.log(self.largest_factor / self.least_factor)
+
+
+class TargetChecks:
+    """The checks of one attempt on one rank. Unless the rows thin out, there are none.
+
+    Attributes:
+        worst: For the rounds that the last `sift` has evaluated, the largest squared gradient norm that it found among
+            the agents. If that meets the target, it is the metric of the worst agent.
+    """
+
+    def __init__(self, course: Course, row_rounds: RowRounds, start: Checkpoint | None):
+        self.course = course
+        self.row_rounds = row_rounds
+        self.target = course.experiment.target
+        self.objective = course.metrics.objective
+        self.hood = self.objective.hood
+        self.worst: dict[int, float] = {}
+        self.approach = Approach()
+        stored_bound = None
+        if start is not None and start.approach:
+            self.approach = Approach(**start.approach)
+            stored_bound = start.gradient_bound
+
+        self._bound: GradientBound | None = None
+        has_plain_mean = course.metrics.shared.travel is Travel.SUM
+        if row_rounds.thins_out and (
+            list(self.target) == [OF_WORST] or (list(self.target) == [OF_MEAN] and has_plain_mean)
+        ):
+            setup = course.setup
+            self._bound = GradientBound(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound)
+
+    def stored(self) -> dict[str, Any]:
+        """Return the fields of a checkpoint."""
+        if not self.row_rounds.thins_out:
+            return {}
+        fields: dict[str, Any] = {"approach": asdict(self.approach)}
+        if self._bound is not None:
+            fields["gradient_bound"] = self._bound.stored()
+        return fields
+
+    def is_due(self, k: int) -> bool:
+        return self.row_rounds.thins_out and k >= self.approach.next_check
+
+    def may_wait(self, k: int) -> bool:
+        """Whether the run may go on before the snapshot of round k is examined. Otherwise that sets the next check."""
+        return self._is_screened(k) and k not in self.row_rounds
+
+    def _is_screened(self, k: int) -> bool:
+        """Before the second row, the models are too far from the optimum for the bound."""
+        return self._bound is not None and k >= self.row_rounds.after(0)
+
+    def note_miss(self, row: Row) -> None:
+        """Take a row or a plain check that has missed the target, and set the next check."""
+        k = int(row["round"])
+        approach = self.approach
+        is_planned = k in self.row_rounds or self.is_due(k)
+        if not self.row_rounds.thins_out or not is_planned:
+            return
+        of_mean = {worst: row[mean] for mean, worst in WORST.items() if mean in row}
+        factor = 1 + self.course.miss(of_mean | row, self.target)
+        approach.last_miss = max(approach.last_miss, k)
+        if math.isfinite(factor):
+            approach.largest_factor = max(approach.largest_factor, factor)
+            approach.least_factor = min(approach.least_factor, factor)
+        if k == 0:
+            return
+        wait = approach.rounds_left(k) / 2
+        if not self._is_screened(k):
+            wait = max(wait, LEAST_SPACING * k)
+        approach.next_check = k + max(1, int(min(wait, self.row_rounds.after(k) - k + 1)))
+
+    def sift(self, rounds: list[int], x: Array) -> set[int]:
+        """Return the rounds of the snapshots x (K, n, d) that need no row on account of the target. COLLECTIVE.
+
+        These are the screened checks, except the first that meets the target.
+        """
+        self.worst = {}
+        approach = self.approach
+        screened = [index for index, k in enumerate(rounds) if self._is_screened(k)]
+        needless = {rounds[index] for index in screened}
+        bounds = None
+        for index in screened:
+            k = rounds[index]
+            if not self.is_due(k):
+                continue
+            if bounds is None:
+                bounds = self._bounds(x)
+            is_row = k in self.row_rounds  # Rows are always evaluated, so that a wrong bound is noticed.
+            if is_row or bounds[index] <= self._level:
+                if self._meets_target(k, x[index]):
+                    return needless - {k}
+                bounds = None
+                if not is_row:
+                    approach.false_alarms += 1
+                if approach.false_alarms > FALSE_ALARMS:
+                    approach.next_check = k + int(LEAST_SPACING * k)
+            approach.last_miss = k
+            approach.next_check = max(approach.next_check, k + 1)
+        return needless
+
+    @property
+    def _level(self) -> float:
+        (level,) = self.target.values()
+        return level
+
+    def _bounds(self, x: Array) -> Array:
+        """Return the lower bounds (K,) on the target's metric in snapshots (K, n, d). COLLECTIVE."""
+        assert self._bound is not None
+        if OF_WORST in self.target:
+            return self.hood.max(self._bounds_of_agents(x).max(axis=1))
+        of_mean = self.hood.sum(self._bound.projections(x).sum(axis=1)) / self.hood.graph.n_agents
+        return _squared_norms(of_mean)
+
+    def _bounds_of_agents(self, x: Array) -> Array:
+        assert self._bound is not None
+        return _squared_norms(self._bound.projections(x))
+
+    def _meets_target(self, k: int, x: Agents) -> bool:
+        """Evaluate the models of round k until one misses the target, and let the bound learn from that one. COLLECTIVE."""
+        assert self._bound is not None
+        agents = self.hood.graph.n_agents
+        if OF_MEAN in self.target:
+            mean = self.hood.sum(x.sum(axis=0, dtype=np.float64)) / agents
+            gradient = self._gradient_at(mean)
+            if gradient @ gradient <= self._level:
+                return True
+            self._bound.learn(mean, gradient)
+            return False
+
+        bounds = np.zeros(agents)
+        bounds[self.hood.agents] = self._bounds_of_agents(x)
+        suspects = np.argsort(-self.hood.sum(bounds), kind="stable")
+        for group in np.split(suspects, range(1, agents, AGENTS_AT_ONCE)):
+            points = self.objective.models_of(x, group)
+            gradients = self.objective.gradients(points)
+            norms = _squared_norms(gradients)
+            worst = norms.argmax()
+            self.worst[k] = max(self.worst.get(k, 0.0), float(norms[worst]))
+            if norms[worst] > self._level:
+                self._bound.learn(points[worst], gradients[worst])
+                return False
+        return True
+
+    def _gradient_at(self, point: Array) -> Array:
+        gradient: Array = self.objective.gradients(point[None])[0]
+        return gradient
+
+
+def _squared_norms(vectors: Array) -> Array:
+    """Return the squared norms along the last axis. NaN becomes infinity, which a maximum over ranks cannot drop."""
+    norms: Array = np.nan_to_num(np.square(vectors).sum(axis=-1), nan=np.inf)
+    return norms

@@ -1,0 +1,1 @@
+"""The trained model in the user's hands: coefficients, predictions and exports."""

@@ -1,0 +1,214 @@
+"""Decide whether a run returns its stored result. `checkpoint_choice` decides where one that does not starts."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from decentral import logs
+from decentral._compat.run_records import upgrade
+from decentral.errors import ConfigError, several
+from decentral.experiment.parsing import read
+from decentral.experiment.schema import Experiment
+from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import communication, inputs
+from decentral.runner.outcome import Outcome
+from decentral.runner.resuming.checkpoint_choice import Request, next_restart
+from decentral.runner.resuming.relabel import relabel
+from decentral.storage import events, final
+from decentral.storage.folder import LOCK_TIMEOUT, Lock
+from decentral.storage.recorder import unwritable
+from decentral.storage.records import (
+    DONE,
+    final_rows,
+    read_last,
+    read_rows,
+    read_run_record,
+    read_settings,
+    read_trace,
+    read_with_mean,
+)
+from decentral.storage.run_record import RunRecord
+
+log = logs.Logger(__name__)
+OUTDATED = ".outdated"
+RERUN = "--force, or force=True, runs it again"
+
+
+def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> Outcome | str:
+    """Return the stored result if it can be reused. Otherwise say why it cannot, or return "" if there is none. COLLECTIVE.
+
+    Unless it is reused, rank 0 holds the lock afterwards.
+    """
+    stored = RunRecord()
+    if not request.force:
+        stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
+    outdated = ""
+    if stored and (what := _changed_since(e, stored, ranks)):
+        outdated = f"{what} changed since the stored run"
+    elif stored and _lacks_models(e, stored):
+        outdated = "the stored run has only the mean model"
+
+    def decide() -> dict[str, Any]:
+        if e.record.tensorboard:
+            events.import_writer()
+        if stored and not outdated:  # Any other run writes its label, unless it is refused.
+            relabel(e)
+        if request.force and request.resume:
+            log.warning("--force overrides --resume: the run starts at round 0")
+        if outdated or not stored:
+            take(lock)
+            record = RunRecord() if request.force else done(e)
+            if not record or record == stored:  # Otherwise another process has held the lock, and finished.
+                if e.kind.unverifiable(e) and outdated:
+                    move_outdated(e, lock, outdated)
+                    return {}
+                return {"outdated": outdated}
+            lock.release()
+            return {"finished_meanwhile": True}
+        _warn_if_outdated(e, stored, ranks)
+        _add_missing_events(e, stored)
+        return {"record": stored.content, "row": read_last(e.folder / "trace.csv")}
+
+    plan = ranks.share(decide)
+    if plan.get("finished_meanwhile"):  # The other process may have had other inputs.
+        return stored_result(e, ranks, lock, request)
+    record = upgrade(plan.get("record", {}), e.folder)
+    if not record:
+        return str(plan.get("outdated", ""))
+    x = ranks.together(lambda: _models(e, record) if ranks.rank == 0 else None)
+    if e.record.final == "mean":
+        record.final = "mean"
+    return Outcome(e.folder, record.status, record.why, record.rounds_run, plan["row"], x, record.content, again=True)
+
+
+def _models(e: Experiment, record: RunRecord) -> Any:
+    """Return the value for `Outcome.x` of a stored run."""
+    path = e.folder / "final.npz"
+    if e.record.final == "agents" or record.final == "mean" or not path.exists():
+        return final.stored_models(e.folder)
+    return read_with_mean(path)["x"].astype(next(final_rows(path, "x")).dtype)
+
+
+def earlier_restarts(e: Experiment) -> tuple[int, list[dict[str, Any]]]:
+    """Return the number and the history of the restarts of a run that was stopped without a usable checkpoint."""
+    record = read_run_record(e.folder)
+    restart = next_restart(record)
+    if not restart or record.other_version or inputs.changed_code(e, record):
+        return 0, []
+    return restart, [entry.content for entry in record.attempts if entry.restart < restart]
+
+
+def take(lock: Lock) -> None:
+    """Lock the run folder, or raise ConfigError."""
+    try:
+        # `decentral launch` restarts as soon as mpirun has ended, and ranks may outlive it by some seconds.
+        lock.take(30.0 if "DECENTRAL_RESTARTS" in os.environ else LOCK_TIMEOUT)
+    except OSError as error:
+        raise ConfigError(f"{unwritable(lock.folder, error)}. Set out to a writable folder") from None
+    if lock.trouble:
+        log.warning(lock.trouble)
+
+
+def set_aside_if_changed(e: Experiment) -> None:
+    """Move a finished run whose inputs have changed into the folder `OUTDATED` beside it."""
+    if (record := done(e)) and (what := _changed_since(e, record, Ranks())):
+        lock = Lock(e.folder)
+        try:
+            take(lock)
+            if done(e) == record:  # else another process was first
+                move_outdated(e, lock, f"{what} changed since the stored run")
+        finally:
+            lock.release()
+
+
+def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
+    """Return the subject of the verb "changed", or "". COLLECTIVE."""
+    if unverifiable := e.kind.unverifiable(e):
+        return f"{unverifiable} may have"
+    if e.kind.has_module:
+        with suppress(ConfigError):  # A stored result opens without a GPU.
+            communication.choose_device(e, ranks, for_problem=True)
+    return inputs.changed(e, record, ranks)
+
+
+def move_outdated(e: Experiment, lock: Lock, why: str) -> None:
+    """Move the run's locked folder into `OUTDATED`, and lock a new one."""
+    place = e.folder.parent / OUTDATED / e.folder.name
+    try:
+        place.mkdir(parents=True, exist_ok=True)
+        place /= next(str(n) for n in count(1) if not (place / str(n)).exists())
+        e.folder.rename(place)
+    except OSError as error:
+        raise ConfigError(f"{why}, and {e.folder} cannot be moved ({error}): {RERUN}") from None
+    log.warning(f"{why}, so it runs again. The earlier result is now in {place}")
+    take(lock)
+
+
+def done(e: Experiment) -> RunRecord:
+    """The record of a run that has ended, would end in the same way again, and has the wanted models; else an empty one."""
+    record = _ended(e)
+    if record and _lacks_models(e, record):
+        return RunRecord()
+    return record
+
+
+def _lacks_models(e: Experiment, record: RunRecord) -> bool:
+    return record.final == "mean" and e.record.final == "agents"
+
+
+def _ended(e: Experiment) -> RunRecord:
+    record = read_run_record(e.folder)
+    if record.status not in DONE:
+        return RunRecord()
+    # If a fallback replaced the data set, the real one may be available now.
+    if e.data.get("name") not in (None, record.data.name):
+        return RunRecord()
+    try:
+        read(e.folder / "config.toml")
+        last = read_last(e.folder / "trace.csv").get("round", -1)
+    except (ConfigError, ValueError, OSError):
+        return RunRecord()
+    return record if record.status == "diverged" or last >= record.rounds_run else RunRecord()
+
+
+def _add_missing_events(e: Experiment, record: RunRecord) -> None:
+    """Write the events of a stored run that was computed without record.tensorboard."""
+    if not e.record.tensorboard:
+        return
+    if not (e.folder / events.FOLDER).exists() or not read_settings(e.folder).get("record.tensorboard"):
+        try:
+            events.Events(e.folder, read_rows(e.folder / "trace.csv", record.rounds_run)).close()
+        except OSError as error:
+            log.warning(str(unwritable(e.folder, error)))
+
+
+def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
+    if notice := record.change_notice:
+        log.warning(f"{notice} of this stored run: {RERUN}")
+    if not e.record.adaptive and record.status != "diverged":
+        rows = len(read_trace(e.folder / "trace.csv")["round"])
+        every = record.every or e.record.every
+        if every and rows <= record.rounds_run // every:
+            log.warning(f"the stored trace has fewer rows than record.every = {every} gives: {RERUN}")
+    if ranks.size not in (1, record.ranks) and inputs.sites_of(record):
+        log.warning(
+            f"on other ranks, the agents' own Datasets are not compared with a stored run. If they changed, {RERUN}"
+        )
+    if died := [agent for loss in record.lost if loss.ranks for agent in loss.agents]:
+        log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
+    if record.has_models and not (e.folder / "final.npz").exists():
+        log.warning(f"{e.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
+    if other := record.other_version:
+        log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")
+        if "group" in e.data and record.version == "0.1.0":
+            log.warning(
+                "that version did not match data.group to the names of nodes, so a node may have been trained on the rows of another"
+            )
+    if e.kind.reuse_warning:
+        log.warning(f"{e.kind.reuse_warning}. If others changed, {RERUN}")
+    if not record.inputs:
+        for name in inputs.references(e).values():
+            log.warning(f"what {name} reads may have changed since this run: {RERUN}")

@@ -1,0 +1,478 @@
+"""One attempt: the rounds of one set of agents with one set of step sizes, until its `Judge` ends it."""
+
+from __future__ import annotations
+
+import signal
+import time
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from decentral import logs
+from decentral.errors import DivergedError
+from decentral.experiment.spacing import log_spacing
+from decentral.loop import rounds
+from decentral.metrics.mean_model import Travel
+from decentral.metrics.rows import largest
+from decentral.metrics.running_statistics import statistics_of
+from decentral.neighborhood.stragglers import Patience
+from decentral.runner.judging.final_checks import End
+from decentral.runner.judging.health import finite
+from decentral.runner.judging.judge import Judge
+from decentral.runner.outcome import Ending, Reason
+from decentral.runner.progress import Watch
+from decentral.runner.resuming.recovery import Left, OwnTraffic, Progress
+from decentral.runner.rounds.clock import Clock
+from decentral.runner.rounds.heartbeat import Heartbeat, News
+from decentral.runner.rounds.signals import Interrupts
+from decentral.runner.rounds.training_log import TrainingLog
+from decentral.runner.rounds.user_log import UserLog
+from decentral.state import Array, rows
+from decentral.storage.records import Row
+from decentral.storage.run_record import Cause, Rest
+
+log = logs.Logger(__name__)
+HEARTBEAT = 0.1
+"""Seconds between two collective checks for signals, on a network with little latency."""
+FLUSH = 2.0
+"""Approximate seconds between two writes of the trace."""
+CHECKPOINT_INTERVAL = 60.0
+"""Least seconds between checkpoints, and until the first, unless the configuration sets an interval."""
+CHECKPOINT_SHARE = 0.01
+"""The share of the time that these checkpoints may take."""
+
+
+class Sent(NamedTuple):
+    """What the method has sent."""
+
+    wire_bytes: float = 0.0
+    ideal_bits: float = 0.0
+
+
+class Moment(NamedTuple):
+    """A round, and the seconds that the rounds up to it have taken."""
+
+    round: int
+    seconds: float
+
+
+class Attempt:
+    """An attempt on one rank.
+
+    Attributes:
+        experiment: The configuration of the remaining agents.
+        k: The number of completed rounds.
+        state: The method's state after these rounds. Until `_settle`, only its models and its memory are up to date.
+        x: The final models of this rank's agents, once the attempt has finished or reached its target.
+    """
+
+    def __init__(self, judge: Judge, watch: Watch, interrupts: Interrupts, user_log: UserLog):
+        self.judge = judge
+        self.course = judge.course
+        self.experiment = experiment = judge.experiment
+        self.output = output = judge.output
+        self.watch = watch
+        self.user_log = user_log
+        self.interrupts = interrupts
+        self.setup = setup = output.setup
+        self.hood = setup.hood
+        self.ranks = output.ranks
+        self.metrics = output.metrics
+        start = output.start
+
+        self.end = output.end
+        self.until = min([self.end, *(fault.round for fault in experiment.faults if fault.round)])
+        self.k = 0
+        self.seconds = 0.0
+        if start:
+            self.k = start.round
+            self.seconds = start.seconds
+        self.state: Any = None
+        self.x: Array | None = None
+        self.first_row: Row = output.first_row
+        self.last_row: Row = {}
+        log_every = log_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
+        self.training = TrainingLog(setup, self.ranks, log_every, setup.graph.n_agents + len(experiment.gone))
+
+        self.clock: Clock | None = None
+        if self.hood.meter is not None:
+            self.clock = Clock(experiment, setup, self.ranks)
+            if start:
+                self.clock.restore(start)
+        self._times: dict[float, float] = {}  # the time of the clock in each pending row, by round
+
+        self._beats = Heartbeat(self.ranks)
+        self._last_beat = Moment(self.k, self.seconds)
+        self._next_beat = self.k + 1
+        self._stragglers = Patience(experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
+        self._later_rows: list[Row] = []
+        self._final_index: int | None = None  # of the row that has ended the attempt, in the last flush
+        self._first_peak = 0.0  # the largest entry of the starting points
+        self._flushed_at = 0.0  # by `perf_counter`, like the next
+        self._save_at = np.inf
+        self._counting = output.overhead.counting
+        self._sent_by_all = Sent()  # at the last evaluated row, like the next
+        self._sent_by_this = Sent()
+
+    def run(self) -> Ending:
+        """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
+        if self.output.recorder:
+            self.watch.start(self.output.recorder.record.content, self.k, self.setup.first + self.setup.resolved.rounds)
+        # A rank cannot leave a round alone, as its neighbors wait for its messages. It sends zeros until the next flush.
+        self.hood.defer_errors = self.ranks.size > 1
+        try:
+            ending = self._rounds() or self._flush() or self._conclude()
+        except DivergedError as error:
+            if self.ranks.size > 1:  # raised by a device or by the user's code, on this rank alone
+                raise
+            self.hood.deferred_error = self.k, str(error)
+            failure = self._flush()
+            assert failure is not None
+            ending = failure
+        finally:
+            if self.output.recorder:
+                self.watch.stop()
+        if ending.reason.status in ("finished", "target"):
+            with self._counting("metrics"):
+                self.training.end()
+        self.output.warnings += self.training.warnings
+        return self.judge.review(ending, self._end())
+
+    def _end(self) -> End:
+        index = self._final_index
+        if index is None:
+            index = self.metrics.snapshots.last_index
+        return End(self.k, self.first_row, self.last_row, index, self.x, self.output.statistics)
+
+    def _rounds(self) -> Ending | None:
+        """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
+        every = self.experiment.record.checkpoint
+        states = rounds(self.setup, self.until, self.output.start, complete=False)
+        self.k, self.state = next(states)
+        self.training.begin(self.k, self.output.start)
+        self._first_peak = largest(self._take_first_state())
+        if self._rows_are_due() and (ending := self._flush()):
+            return ending
+        since = self._flushed_at = time.perf_counter()
+        if not every:
+            self._save_at = since + CHECKPOINT_INTERVAL
+
+        for k, state in states:
+            self.k, self.state = k, state
+            self.training.after_round(k)
+            is_recorded = self._takes_snapshot(k)
+            if self.hood.will_send and (is_recorded or self.clock):
+                self.hood.settle()
+            if self.clock:
+                with self._counting("metrics"):
+                    self.clock.advance()
+            must_save = every > 0 and k % every == 0 and k < self.until
+            if not (is_recorded or must_save or k >= self._next_beat):
+                continue
+            if is_recorded and self.metrics.shared.travel is Travel.COMMON:
+                self.hood.settle()  # A delayed mean changes the common model.
+            if is_recorded:
+                x = self.hood.take(state.x)  # waits for a device, which belongs to the time of the rounds
+            self.seconds += time.perf_counter() - since
+            if is_recorded:
+                self._take_row(x)
+            if ending := self._between_rounds(must_save):
+                return ending
+            since = time.perf_counter()
+        return None
+
+    def _takes_snapshot(self, k: int) -> bool:
+        return self.output.records(k) or self.judge.checks.is_due(k)
+
+    def _between_rounds(self, must_save: bool) -> Ending | None:
+        """Hear from the other ranks if that is due, and then write the trace or a checkpoint if needed. COLLECTIVE."""
+        is_last = self.k == self.until
+        is_meeting = self._rows_are_due() or must_save or is_last
+        if not is_meeting and self.k < self._next_beat:
+            return None
+        if is_meeting:
+            self._settle()  # The news then tell whether any message has failed.
+        with self._counting("control"):
+            news = self._heartbeat(is_meeting)
+        if news.signal or (news.save and not is_last):
+            must_save = True
+        if is_meeting or news.flush or must_save:
+            self._settle()
+            if ending := self._flush(may_have_failed=news.failed or not is_meeting):
+                return ending
+            self._flushed_at = time.perf_counter()
+        if must_save:
+            self._save_periodically()
+        if news.signal:
+            return self._interrupted(news.signal)
+        return None
+
+    def _rows_are_due(self) -> bool:
+        """Whether the pending rows must be evaluated before the next round."""
+        snapshots = self.metrics.snapshots
+        if not snapshots.pending:
+            return False
+        next_row = self.output.row_rounds.after(self.k)
+        if self.output.row_rounds.thins_out:
+            if not self.judge.checks.may_wait(self.k):
+                return True
+            next_row = self.k + 1
+        return snapshots.full or self.judge.stopping.is_due(snapshots.pending[0].round, next_row)
+
+    def _settle(self) -> None:
+        """Finish the exchange that is in flight. Its time belongs to the rounds, and must not hide behind an evaluation."""
+        began = time.perf_counter()
+        self.hood.settle()
+        self.seconds += time.perf_counter() - began
+
+    def _take_first_state(self) -> Array:
+        """Check and record the state from which the rounds start, and return its models."""
+        hood, start = self.hood, self.output.start
+        list(rows(self.state))  # refuses now what could not be saved later
+        if self.clock and not (start and start.kinds):  # A checkpoint with a state has paid for the initialization.
+            self.clock.advance()
+        if start is not None:
+            start.arrays = {}  # closes its file
+            self._sent_by_all = Sent(start.wire_bytes, start.ideal_bits)
+            self._sent_by_this = Sent(hood.wire_bytes, hood.ideal_bits)
+        x = hood.take(self.state.x)
+        if self.k == 0 and getattr(self.setup.method, "warm_start", False):
+            x = self.setup.start  # The curves of all methods begin at x0.
+        if self._takes_snapshot(self.k):
+            self._take_row(x)
+        return x
+
+    def _take_row(self, x: Array) -> None:
+        with self._counting("metrics"):
+            self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
+        if self.clock:
+            self._times[self.k] = self.clock.now
+
+    def _save_periodically(self) -> None:
+        """Write a checkpoint, and decide when the next is due unless they go by rounds. COLLECTIVE."""
+        began = time.perf_counter()
+        self._save(keep=2)
+        ended = time.perf_counter()
+        if not self.experiment.record.checkpoint:
+            self._save_at = ended + max(CHECKPOINT_INTERVAL, (ended - began) / CHECKPOINT_SHARE)
+
+    def _own_news(self) -> News:
+        now = time.perf_counter()
+        recorder = self.output.recorder
+        has_rows = bool(self.metrics.snapshots.pending) or bool(recorder and recorder.trouble)
+        rows_are_due = has_rows and now - self._flushed_at > FLUSH
+        peak = 0.0
+        if self.k == self.setup.first + 1:
+            peak = max(self._first_peak, largest(self.hood.take(self.state.x)))
+        return News(
+            signal=self.interrupts.signal,
+            flush=rows_are_due or self.hood.deferred_error is not None,
+            save=now > self._save_at,
+            pace=(self.seconds - self._last_beat.seconds) / max(self.k - self._last_beat.round, 1),
+            peak=peak,
+            failed=self.hood.deferred_error is not None,
+        )
+
+    def _heartbeat(self, is_meeting: bool) -> News:
+        """Agree with the other ranks on their news, on stragglers and on the round of the next heartbeat. COLLECTIVE.
+
+        Unless the ranks meet after this round anyway, a request takes effect at the next heartbeat.
+        """
+        k, hood, stragglers = self.k, self.hood, self._stragglers
+        own = self._own_news()
+        worked = self.seconds - hood.waited
+        began = time.perf_counter()
+        news = News()
+        paces = np.zeros(0)
+        if self._beats.must_meet(own, anyway=is_meeting or bool(stragglers.limit)):
+            purpose = "control"
+            if self.training.has_unsent:
+                purpose = "metrics"
+            with self._counting(purpose):
+                news, paces = self._beats.meet(own, stragglers.measured(k, worked), self.training.exchange_with)
+        else:
+            with self._counting("metrics"):
+                self.training.exchange(at_once=False)
+        waited = time.perf_counter() - began  # for slower ranks to finish these rounds
+        self.seconds += waited
+        hood.waited += waited
+
+        if stragglers.decide(k, worked, paces):
+            hood.rest(stragglers.every[hood.placement])
+            log.info(f"from round {k} on {stragglers}")
+            if recorder := self.output.recorder:
+                recorder.record.rests = [*recorder.record.rests, Rest(round=k, every=stragglers.every.tolist())]
+        if k == self.setup.first + 1:
+            self.course.set_scale(news.peak)
+        rounds_per_beat = HEARTBEAT * self._beats.stretch / max(self._beats.pace or 0.0, 1e-9)
+        self._next_beat = k + int(np.clip(rounds_per_beat, stragglers.rounds, 10_000))
+        self._last_beat = Moment(k, self.seconds)
+        # A pending row may end the run at its round, and then no later row counts.
+        if not self.metrics.snapshots.pending and (training := self.training.take_rows(k)):
+            self._write([], training)
+        if self.ranks.rank == 0:
+            self.watch.progress(k, self.last_row)
+        return news
+
+    def _flush(self, may_have_failed: bool = True) -> Ending | None:
+        """Evaluate and check the pending rows, and write those up to the ending, if there is one. COLLECTIVE."""
+        failure = None
+        if may_have_failed:
+            with self._counting("control"):
+                failure = self._non_finite_message()
+        with self._counting("metrics"):
+            self.training.exchange(at_once=True)
+            self._sift_checks()
+            pending = self.metrics.flush(self.course.limit)
+        if self.clock:
+            for row in pending:
+                row["modelled_seconds"] = self._times[row["round"]]
+            self._times.clear()
+        if pending:
+            latest = self.metrics.snapshots.flushed[-1]
+            self._sent_by_all = Sent(pending[-1]["wire_bytes"], pending[-1]["ideal_bits"])
+            self._sent_by_this = Sent(latest.sums["wire_bytes"], latest.sums["ideal_bits"])
+        valid = [row for row in pending if failure is None or row["round"] <= failure.round]
+        for index, row in enumerate(valid):
+            ending = self.judge.examine(index, row)
+            if ending is None:
+                continue
+            written = self._of_trace(valid[:index])
+            if finite(row):
+                written.append(row)
+            self._write(written, self.training.take_rows(int(row["round"])))
+            if self.judge.leaves_models(ending):
+                self._end_at_row(ending, index, valid[index:], is_sound=failure is None)
+            return ending
+        last = self.k
+        if failure:
+            last = failure.round
+        self._write(self._of_trace(valid), self.training.take_rows(last))
+        if valid and self.k < self.end:
+            self.metrics.shared.forget_mean()
+        return failure
+
+    def _sift_checks(self) -> None:
+        """Drop the pending checks that are known to miss the target. COLLECTIVE."""
+        snapshots = self.metrics.snapshots
+        pending = [snapshot.round for snapshot in snapshots.pending]
+        needless = self.judge.checks.sift(pending, snapshots.pending_models())
+        snapshots.drop({k for k in needless if not self.output.records(k)})
+
+    def _of_trace(self, rows: list[Row]) -> list[Row]:
+        """Leave out the checks."""
+        return [row for row in rows if self.output.records(int(row["round"]))]
+
+    def _end_at_row(self, ending: Ending, index: int, rest: list[Row], is_sound: bool) -> None:
+        """Take the models behind row `index` as the final ones. `rest` has that row and the later ones. COLLECTIVE."""
+        self._final_index = index
+        self.x = self.metrics.snapshots.final_models(index)
+        # A run with a lower target or more patience can continue from here. After a failure, it would fail here too.
+        if ending.cause is None and is_sound and not any(self.metrics.beyond) and all(map(finite, rest)):
+            if self.k > ending.round:
+                self._later_rows = rest
+            else:
+                self._save(keep=1)
+        self.output.statistics = self.metrics.statistics.snapshot(index)
+
+    def save_later_state(self) -> None:
+        """Write the checkpoint of a state beyond the ending, once that is stored: no resume could go back. COLLECTIVE."""
+        if self._later_rows:
+            self._save(keep=1, later=self._later_rows)
+
+    def _non_finite_message(self) -> Ending | None:
+        """The first round in which any agent would have sent NaN or infinity. COLLECTIVE."""
+        error = self.hood.deferred_error
+        if self.ranks.size > 1 and self.hood.max(np.array([float(error is not None)]))[0]:
+            error = min(filter(None, self.ranks.comm.allgather(error)))
+        if error is None:
+            return None
+        return Ending(Reason.NON_FINITE, *error, Cause.DIVERGENCE)
+
+    def _write(self, new: list[Row], training: list[Row]) -> None:
+        if new:
+            self.first_row, self.last_row = self.first_row or new[0], new[-1]
+        start = self.output.start
+        for row in self.output.rows(new, training):
+            is_repeated = start and row["round"] == start.round and not start.has_just_changed
+            if not is_repeated:
+                self.user_log(row)
+        if self.output.recorder:
+            if hasattr(self.watch, "training"):
+                for row in training:
+                    self.watch.training(row)
+            if new and hasattr(self.watch, "forecast"):
+                self.watch.forecast(new[-1]["round"] + self.judge.forecast(new[-1]))
+            for row in new:
+                self.watch.progress(self.k, row)
+
+    def _save(self, keep: int, later: list[Row] | None = None) -> None:
+        """Write a checkpoint; `later` has the rows from the ending up to this state. COLLECTIVE."""
+        facts = {"seconds": self.seconds, "rows": later or [], "scale": self.course.scale}
+        facts["errors"] = self.course.errors.stored()
+        facts["misses"] = self.course.misses.stored()
+        facts |= self.judge.checks.stored()
+        if self.clock:
+            facts["times"] = self.clock.timeline.done.tolist()
+            facts["send_times"] = self.clock.timeline.sent.tolist()
+            facts["earlier_times"] = self.clock.timeline.earlier.tolist()
+        with self._counting("storage"):
+            self.output.save(self.k, self.state, keep, training=self.training.unwritten(), **facts)
+
+    def _conclude(self) -> Ending:
+        """The ending after the last round. COLLECTIVE."""
+        if self.until < self.end:
+            return Ending(Reason.AGENTS_LOST, self.k)
+        ending = self.judge.after_last_round(self._end())
+        if ending.reason is not Reason.FINISHED:
+            return ending
+        self._save(keep=1)  # a run with more rounds can continue from it
+        self.x = self.state.x
+        if self.metrics.shared.last_cycle is not None:
+            self.x = self.metrics.snapshots.final_models(-1)
+        elif self.metrics.shared.travel is Travel.COMMON:
+            self.x = self.state.common
+        self.output.statistics = self.metrics.statistics.snapshot(-1)
+        return ending
+
+    def _interrupted(self, number: int) -> Ending:
+        return Ending(Reason.INTERRUPTED, self.k, f"stopped by {signal.Signals(number).name} after round {self.k}")
+
+    def remains(self) -> Left:
+        """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""
+        setup, hood, start = self.setup, self.hood, self.output.start
+        models = setup.start
+        statistics = setup.oracle.statistics
+        if self.state is not None:
+            models = hood.take(self.state.x)
+            statistics = statistics_of(self.state, hood)
+        progress = Progress(
+            round=self.k,
+            seconds=self.seconds,
+            vectors=hood.vectors,
+            wire_bytes=self._sent_by_all.wire_bytes,
+            ideal_bits=self._sent_by_all.ideal_bits,
+            modelled_seconds=self.clock.now if self.clock else 0.0,
+        )
+        traffic = OwnTraffic(
+            wire_bytes=hood.wire_bytes - self._sent_by_this.wire_bytes,
+            ideal_bits=hood.ideal_bits - self._sent_by_this.ideal_bits,
+            transport_bytes=hood.sent,
+            saturated=hood.saturated,
+            down_bytes=hood.down_bytes,
+        )
+        return Left(
+            experiment=self.experiment,
+            ids=setup.graph.ids,
+            placement=hood.placement,
+            start=models,
+            evaluations=setup.oracle.evaluations,
+            edges=setup.graph.n_arcs // 2,
+            progress=progress,
+            traffic=traffic,
+            overhead_bytes=dict(self.output.overhead.sent),
+            scale=self.course.scale,
+            lost=start.lost if start else [],
+            statistics=statistics,
+            changes=self.output.changes,
+        )

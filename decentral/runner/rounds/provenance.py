@@ -1,0 +1,189 @@
+"""The content of run.json before round 0: the method, problem and machines, the command line and the git commit."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from pathlib import Path
+
+import numpy as np
+
+from decentral import kernels
+from decentral.algorithms.base import local_steps_of
+from decentral.algorithms.cohorts import cohort_rounds_of
+from decentral.algorithms.floors import floor_reason
+from decentral.errors import Advisory
+from decentral.estimators.site_batches import each_agent, has_site_batches
+from decentral.experiment import Experiment, marks
+from decentral.experiment.assembly import describe
+from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
+from decentral.graph import summary
+from decentral.kinds import kind_of
+from decentral.loop import Setup
+from decentral.neighborhood.ranks import Ranks, version
+from decentral.preparation import inputs
+from decentral.runner.rounds import recipe
+from decentral.storage import formats
+from decentral.storage.folder import now
+from decentral.storage.recorder import bibtex, references
+from decentral.storage.run_record import Cost, DataFacts, GraphFacts, Holding, ProblemFacts, RunRecord
+from decentral.timing.timeline import Pace
+
+
+def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> RunRecord:
+    """Return the initial content of run.json. `hosts` names the machine of each rank."""
+    e, method, hood, estimator, facts = experiment, setup.method, setup.hood, setup.oracle.estimator, setup.facts
+    graph, data = setup.graph, setup.data
+    assert facts is not None and setup.placement is not None  # `decentral.setup` made it
+    each = int(setup.problem.sizes.max())  # without data: 1, or 0 where there are no losses
+    floor = None
+    if each:
+        has_sampled_snapshots = bool(getattr(estimator, "snapshot_samples", None))
+        is_random = bool(setup.oracle.mode) and not e.kind.is_task
+        floor = floor_reason(method, estimator, graph.n_agents, has_sampled_snapshots or is_random)
+    exact: bool | None = floor is None
+    if exact and e.kind.is_task:  # Nothing has measured whether its loss is random.
+        exact = None
+    owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(experiment.gone)
+    kind = kind_of(setup.problem)
+    described = DataFacts.of(kind.data_entry(setup.problem) or {})
+    if data:
+        described = DataFacts.of(data.facts())
+        mean = data.rows / owners
+    elif described:
+        mean = described.rows / graph.n_agents
+    else:
+        mean = float(each)
+        described = DataFacts(
+            name="generated",
+            rows=each * graph.n_agents,
+            split="one sample each" if each == 1 else f"{each} samples each",
+            agents=[Holding(agent=i, samples=each, classes={}) for i in range(graph.n_agents)],
+        )
+    known = references()
+    agents = [(estimator, mean)]  # those over which the costs of a round are averaged
+    if has_site_batches(estimator):
+        agents = []
+        for own, holding in zip(each_agent(estimator, graph.n_agents), described.agents, strict=True):
+            holding.batch = own.batch
+            agents.append((own, holding.samples))
+    small = setup.problem.small_coefficients
+    gradients = sum(own.cost(size, local_steps_of(method), small) for own, size in agents) / len(agents)
+    samples = sum(samples_per_round(method, own, size) for own, size in agents) / len(agents)
+    if setup.problem.public is not None and method.public:
+        gradients += setup.oracle.teaching.cost(len(setup.problem.public[0]), getattr(method, "distill_steps", 0))
+    keys = [*method.cite, *([estimator.name] if estimator.name in known else [])]
+    label = method.label
+    mark = RunRecord.of(marks.described(method, e.graph.topology))
+    departures = [mark.variant]
+    if setup.problem.nonsmooth_term is not None:
+        label = method.proximal
+        keys.append(method.proximal.lower())
+        if method.name == "lt-admm-cc":
+            departures.append("proximal steps")
+    if setup.weights.masses is not None:
+        departures.append("uniform weights")
+    if setup.schedule is not None and method.name == "cedas":  # Its published form is that of the key `decay`.
+        departures.append("rescaled dual")
+    agents_of_rank: list[list[int]] = [[] for _ in range(ranks.size)]
+    for agent, rank in zip(graph.ids.tolist(), setup.placement, strict=True):
+        agents_of_rank[rank].append(agent)
+    versions = {"decentral": version(), "python": sys.version.split()[0], "numpy": np.__version__}
+    if "torch" in sys.modules:
+        versions["torch"] = sys.modules["torch"].__version__
+    problem = ProblemFacts(
+        name=e.problem["name"], d=setup.problem.d, L=_known(facts.L), mu=_known(facts.mu), f_star=setup.f_star,
+    )  # fmt: skip
+    problem.content |= kind.problem_entries(setup.problem)
+    problem.description = describe(e)
+    if data and data.dataset.y.ndim > 1:
+        problem.target_shape = data.dataset.y.shape[1:]
+    pace = Pace.of(method)
+    cost = Cost(
+        gradients_per_round=gradients, samples_per_round=samples,
+        exchanges_per_round=method.vectors, bytes_per_arc_per_round=None,
+        t_g=e.time.t_g, t_c=e.time.t_c, t_server=e.time.t_server, cohort_rounds=cohort_rounds_of(method),
+        overlap=pace.overlap, messages=pace.messages,
+    )  # fmt: skip
+    plan = recipe.entries(e, setup.resolved)
+    return RunRecord(
+        format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=e.digest, files=e.files,
+        algorithm=method.name, inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
+        variant=", ".join(filter(None, departures)), compressor_reading=mark.compressor_reading,
+        freedoms=freedoms_of(method, estimator),
+        open_freedoms=open_freedoms(e, method) if setup.expected is not None and estimator.name != "sgd" else [],
+        versions=versions, kernels=kernels.in_words(), threads=kernels.threads,
+        gpu_kernels={} if hood.device is None else hood.device.functions.record,  # it grows with later checks
+        executor="mpi" if ranks.comm else "in-process", ranks=ranks.size, mpi_library=ranks.library(),
+        transport=hood.transport, hosts=hosts, placement=agents_of_rank,
+        device="cpu" if hood.device is None else str(hood.device), git=commit(), start=now(), end=None, seconds=0.0,
+        command=command(), graph=GraphFacts.of(summary.facts(graph, setup.weights)), problem=problem, data=described,
+        parameters=e.algorithm | setup.parameters, cost=cost,
+        sources={key: list(origin) for key, origin in setup.choice.origins.items()},
+        exact=exact, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
+        notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
+        every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
+        schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(e, setup),
+        expected_rounds=setup.expected if floor is None and not setup.is_rough else None,
+        plan=setup.plan, search_failed=setup.search_failed,
+        transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings, advised=_advised(setup.warnings),
+    )  # fmt: skip
+
+
+def _advised(warnings: list[str]) -> dict[str, object]:
+    settings: dict[str, object] = {}
+    for warning in warnings:
+        if isinstance(warning, Advisory):
+            settings |= warning.settings
+    return settings
+
+
+def _known(constant: float) -> float | None:
+    """Return None in place of NaN, which JSON cannot represent."""
+    return None if np.isnan(constant) else constant
+
+
+def constants(problem: ProblemFacts) -> str:
+    """Format the entry "problem" of run.json in one line.
+
+    The line has the description, the number of parameters d, and, if known, the smoothness L and strong convexity mu.
+    """
+    known = "".join(
+        f", {name} = {value:.3g}" for name, value in (("L", problem.L), ("mu", problem.mu)) if value is not None
+    )
+    return f"{problem.description}; d = {problem.d}{known}"
+
+
+def command() -> str:
+    """What started this process, to be pasted into a shell."""
+    start = Path(sys.argv[0])
+    if not start.name:  # an interactive interpreter
+        return ""
+    ours = start.name == "decentral" or start == Path(__file__).parents[2] / "__main__.py"
+    return shlex.join(["decentral", *sys.argv[1:]] if ours else sys.argv)
+
+
+def commit() -> str | None:
+    """The git commit of the installation: as a build or `git archive` recorded it, else that of the clone that it lies in.
+
+    The files of the repository are read directly, because git takes 10 ms to start.
+    """
+    package = Path(__file__).resolve().parents[2]
+    git = package.parent / ".git"
+    try:
+        if (recorded := (package / "commit.txt").read_text(encoding="ascii").strip()).isalnum():
+            return recorded[:12]
+        if git.is_file():  # a linked worktree or a submodule
+            git = git.parent / git.read_text(encoding="utf-8").removeprefix("gitdir:").strip()
+        head = (git / "HEAD").read_text(encoding="ascii").strip()
+        if (git / "commondir").exists():
+            git /= (git / "commondir").read_text(encoding="utf-8").strip()
+        name = head.removeprefix("ref: ")
+        if name != head and (git / name).exists():
+            head = (git / name).read_text(encoding="ascii").strip()
+        elif name != head:
+            packed = (git / "packed-refs").read_text(encoding="utf-8").splitlines()
+            head = next((line.split()[0] for line in packed if line.endswith(f" {name}")), "")
+    except (OSError, UnicodeDecodeError):  # no repository
+        return None
+    return head[:12] or None
