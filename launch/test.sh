@@ -7,13 +7,14 @@
 #   bash launch/test.sh --all                # types, the manual, the tests of CI, 8 ranks, Slurm, other MPIs and the oldest versions
 #   bash launch/test.sh --stage types ranks  # only these stages; CONTRIBUTING.md lists them
 #   bash launch/test.sh --stage gpu          # the real CuPy, on a GPU or a simulated one; not a part of --all
+#   bash launch/test.sh --stage long         # the serial tests that wait for DECENTRAL_ALL_CASES; not a part of --all
 #   bash launch/test.sh --failed             # only what failed when its stage last ran
 #   bash launch/test.sh tests/graph          # types, the manual, and all serial tests of these paths
 #
 # This script must work on macOS, with bash 3.2 and without GNU's programs.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial gpu"
+known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial gpu long"
 numerics="algorithms autotune compressors graph invariants paper problems reductions report testing timing topologies" # folders of tests/
 records=.pytest_cache/stages # has a file for each stage that has not passed, with its failed tests
 times=.pytest_cache/times # has the seconds of each stage of the last run, and the processor time of each test
@@ -90,6 +91,7 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
     numerics) exec $pytest -m "not mpi" $(printf 'tests/%s ' $numerics) ;;
     serial) exec $in_parallel -m "not mpi and not slurm" $(printf -- '--ignore=tests/%s ' $numerics) ;;
     gpu) exec bash tests/gpu/stage.sh "$record" --record-times=$times/tests ;;
+    long) DECENTRAL_ALL_CASES=1 exec $in_parallel -m "long and not mpi" ;;
     paths) exec $pytest -m "not mpi" "$@" ;;
   esac
 }

@@ -4,16 +4,26 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "0 3 * * 0"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   test:
+    name: ${{ matrix.stages }}
+    strategy:
+      fail-fast: false
+      matrix: # The stages of `launch/test.sh --all` and the simulated GPU, each on a machine of its own.
+        stages: [style format types manual, floors, numerics, ranks layout, slurm, serial, gpu, long]
+        exclude: # The long tests run once a week, and on request.
+          - stages: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'long' || '' }}
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
@@ -30,7 +40,14 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run --stage ${{ matrix.stages }}
+      - name: Keep the timings
+        if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: times of ${{ matrix.stages }}
+          path: .pytest_cache/times/
+          include-hidden-files: true
 
   macos:
     runs-on: macos-latest

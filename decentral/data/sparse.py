@@ -15,9 +15,11 @@ import numpy as np
 from decentral.data import lazy, limits, scratch, spool
 from decentral.errors import DataError
 from decentral.kernels.csr import Sparse as Sparse
+from decentral.kernels.csr import arrays as arrays
 from decentral.kernels.csr import canonical as canonical
 from decentral.kernels.csr import is_sparse as is_sparse
 from decentral.kernels.csr import squared_norms as squared_norms
+from decentral.kernels.csr import view as view
 from decentral.state import Array
 
 ENTRY = 12
@@ -147,24 +149,9 @@ def taken(X: Any, key: Array | slice) -> Any:
     return joined(X[index[rows]] for rows in _row_ranges(ptr))
 
 
-def view(X: Sparse, first: int, end: int) -> Sparse:
-    """Return X[first:end] in the memory of X. SciPy's constructor would copy a small view of a large array."""
-    rows = type(X)((end - first, X.shape[1]))
-    entries = slice(X.indptr[first], X.indptr[end])
-    rows.data = X.data[entries]
-    rows.indices = X.indices[entries]
-    rows.indptr = X.indptr[first : end + 1] - X.indptr[first]
-    return rows
-
-
 def nbytes(X: Any) -> int:
     """Return the number of bytes that a dense or sparse matrix occupies."""
     return int(X.data.nbytes + X.indices.nbytes + X.indptr.nbytes if is_sparse(X) else X.nbytes)
-
-
-def arrays(X: Any) -> list[Any]:
-    """Return the arrays that hold a dense or sparse matrix, its values first."""
-    return [X.data, X.indices, X.indptr] if is_sparse(X) else [X]
 
 
 def is_mapped(X: Any) -> bool:

@@ -43,3 +43,18 @@ def squared_norms(X: Any) -> Any:
     height = max(1, BLOCK * rows // max(X.nnz, 1))
     blocks = (X[first : first + height] for first in range(0, max(rows, 1), height))
     return np.concatenate([np.ravel(block.power(2).sum(axis=1)) for block in blocks])
+
+
+def view(X: Sparse, first: int, end: int) -> Sparse:
+    """Return X[first:end] in the memory of X. SciPy's constructor would copy a small view of a large array."""
+    rows = type(X)((end - first, X.shape[1]))
+    entries = slice(X.indptr[first], X.indptr[end])
+    rows.data = X.data[entries]
+    rows.indices = X.indices[entries]
+    rows.indptr = X.indptr[first : end + 1] - X.indptr[first]
+    return rows
+
+
+def arrays(X: Any) -> list[Any]:
+    """Return the arrays that hold a dense or sparse matrix, its values first."""
+    return [X.data, X.indices, X.indptr] if is_sparse(X) else [X]

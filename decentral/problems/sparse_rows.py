@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import sparse
+from decentral.kernels import csr
 from decentral.kernels.csr import Sparse
 from decentral.problems.base import eigenvalues, samples_of
 from decentral.random import Key, Purpose
@@ -35,9 +35,9 @@ class SparseRows:
 
         blocks = []
         for a, b in pairwise(self.ptr.tolist()):
-            block = sparse.view(self.X, a, b)
+            block = csr.view(self.X, a, b)
             transpose = csc_array(block.shape[::-1])  # `block.T` would copy a small view of a large array.
-            transpose.data, transpose.indices, transpose.indptr = sparse.arrays(block)
+            transpose.data, transpose.indices, transpose.indptr = csr.arrays(block)
             blocks.append((slice(a, b), block, transpose))
         return blocks
 
@@ -59,7 +59,7 @@ class SparseRows:
 
     def largest_squares(self) -> Array:
         """Return the largest squared norm of each agent's samples, shape (n,)."""
-        largest = [sparse.squared_norms(own).max() for _, own, _ in self.blocks]
+        largest = [csr.squared_norms(own).max() for _, own, _ in self.blocks]
         return np.array(largest, np.float64)
 
     def largest_eigenvalues(self) -> Array:

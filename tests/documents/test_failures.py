@@ -110,6 +110,14 @@ def test_the_times_of_the_last_run_are_kept(script, tmp_path):
     assert [line.split()[0] for line in lines] == ["types", "manual"]
 
 
+def test_the_workflow_has_a_machine_for_every_stage(script):
+    yaml = pytest.importorskip("yaml", reason="MkDocs is not installed")
+    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
+    named = " ".join(workflow["jobs"]["test"]["strategy"]["matrix"]["stages"]).split()
+    assert script("--stage", *named) == (0, named)
+    assert {*script("--all")[1], "gpu", "long"} == {*named, "mpis"}  # .ci/run installs the other MPIs for each.
+
+
 def test_the_gpu_stage_runs_only_on_request(script):
     assert "gpu" not in script("--all")[1]
     assert script("--stage", "gpu", broken="gpu/stage.sh") == (1, ["gpu"])

@@ -28,15 +28,14 @@ from tests.support.processes import children, family
 
 SCRIPT = Path(__file__).parents[2] / "launch" / "mpirun.sh"
 KILLS = int(os.environ.get("DECENTRAL_KILLS", "1"))
+"""The kills for each way of writing checkpoints."""
 SETS = ["rounds=1000", "record.checkpoint=10", "algorithm.name=lead", "algorithm.estimator.name=saga"]
 SETS += ["algorithm.compressor.name=quantize"]
 
 
-def test_killed_runs_go_on_to_the_same_bits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On three ranks by themselves, under `mpirun.sh --restarts`; where there is no MPI, in one process with --resume.
-
-    In every other run each rank writes its own part of a checkpoint.
-    """
+@pytest.mark.parametrize("how", [("-m", "decentral"), APART], ids=["one file", "a part for each rank"])
+def test_killed_runs_go_on_to_the_same_bits(how, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On three ranks by themselves, under `mpirun.sh --restarts`; where there is no MPI, in one process with --resume."""
     monkeypatch.chdir(tmp_path)
     Path("small.toml").write_text(TEXT)
     straight = runner.run(experiment.load("small.toml", [*SETS, "out=straight"]))
@@ -45,7 +44,6 @@ def test_killed_runs_go_on_to_the_same_bits(tmp_path: Path, monkeypatch: pytest.
     while kills < KILLS or not ended:
         sets = [*SETS, f"out=run{ended}"]
         folder = experiment.load("small.toml", sets).folder
-        how = ["-m", "decentral"] if ended % 2 else APART
         command = [*launcher, sys.executable, *how, "run", "small.toml", "--resume", *(f"--set={key}" for key in sets)]
         process = subprocess.Popen(
             command, env=environment(), text=True, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
