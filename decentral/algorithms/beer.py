@@ -1,19 +1,40 @@
 """BEER: gradient tracking with compressed differences of both variables.
 
+Each agent steps along a tracker v_i, which follows the mean of all gradients. Its neighbors know its model and its
+tracker only through the references h_i and G_i, which it updates with compressed differences:
+
     x_i ← x_i + γ Σ_j w_ij (h_j − h_i) − η v_i ;   q^h_i = C(x_i − h_i) ;  h ← h + q^h      -> N_i : q^h     (1)
     v_i ← v_i + γ Σ_j w_ij (G_j − G_i) + g_i(x_i) − g_i(x_i^old) ;  q^G_i = C(v_i − G_i) ;  G ← G + q^G  -> N_i : q^G   (2)
 
-Symbols    x (n, d) iterate;  v (n, d) tracker, mean v = mean gradient;  h, G (n + g, d) what neighbors know of x and v;
-           g (n, d) the last gradient
-Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contractive.
-Start      h_i = x_i. With zero_references or `published`, h_i = 0 as in the authors' code: the first message is then
-           the whole model, and its compression error moves the agents.
-Per round  one gradient, two compressed vectors to all neighbors.
-Converges  exactly with full gradients: O(1/T) nonconvex, linearly under the P-Ł condition.
-Reduces    identity, γ = 1: DIGing after its first step.
-Differs    both payloads travel in one message: x needs nothing of q^G of the same round.
+Args:
+    step_size: The step size η, which must be positive.
+    mixing_step: The mixing step size γ, in (0, 1].
+    compressor: The compressor C, which should be contractive.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    v (n, d): The trackers. Their mean over all agents equals the mean gradient.
+    g (n, d): The last gradients.
+    h, G (n + g, d): The references of x and v, for the local agents and their neighbors.
+
+Initialization:
+    The method starts with h_i = x_i. With `zero_references` or `published = true`, it starts with h_i = 0, as the
+    authors' code does. The first message is then the whole model, and its compression error moves the agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends two compressed vectors to all its neighbors.
+
+Convergence:
+    With full gradients, BEER has no error floor. Its rate over T rounds is O(1/T) for nonconvex losses, and linear
+    under the Polyak-Łojasiewicz condition.
+
+Special cases:
+    Without compression and with γ = 1, BEER is DIGing after its first step.
+
+Differences from the paper:
+    Both vectors travel as parts of one message, because the update of x does not need the q^G of the same round.
+
+References:
     Zhao, Li, Li, Richtárik, Chi. BEER: fast O(1/T) rate for decentralized nonconvex optimization with communication
     compression. NeurIPS 2022. arXiv 2201.13320. Algorithm 1.
 """

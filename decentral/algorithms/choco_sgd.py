@@ -1,21 +1,41 @@
 """CHOCO-SGD: gossip of compressed differences.
 
+Each agent takes a gradient step. It then compresses the difference between its model and a reference x̂_i that its
+neighbors also hold, so the compression error shrinks as the models settle. The gossip step uses only the references:
+
     x_i ← x_i − η_k g_i(x_i)                                                          (1)
     q_i = C(x_i − x̂_i)                                              -> N_i : q_i      (2)
     x̂_j ← x̂_j + q_j                          for j = i and all neighbors             (3)
     x_i ← x_i + γ Σ_j w_ij (x̂_j − x̂_i)                                               (4)
 
-Symbols    x (n, d) iterate;  xh (n + g, d) the estimates x̂, of which an agent and its neighbors hold equal copies
-Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  decay ≥ 0: η_k = η/(1 + decay·k).
-           compressor: C, contractive with δ > 0 (or unbiased with ω < 1).
-Start      x̂_i = x_i. With zero_references or `published`, x̂_i = 0 as in the paper: the first message is then
-           the whole model, and its compression error moves the agents.
-Per round  one gradient, one compressed vector to all neighbors.
-Converges  to an O(η²) neighborhood with constant steps; exactly, O(1/T), with decaying ones.
-Reduces    identity and γ = 1: ATC diffusion (tests/reductions).
-Differs    nothing. Some public code applies (4) before (2), with the old x̂.
+Args:
+    step_size: The initial step size η, which must be positive.
+    mixing_step: The mixing step size γ, in (0, 1].
+    decay: The decay rate of the step size, at least 0. Round k uses η_k = η/(1 + decay·k).
+    compressor: The compressor C. It should be contractive, as an unbiased one with ω < 1 is.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    xh (n + g, d): The references x̂, for the local agents and their neighbors.
+
+Initialization:
+    The method starts with x̂_i = x_i. With `zero_references` or `published = true`, it starts with x̂_i = 0, as the
+    paper does. The first message is then the whole model, and its compression error moves the agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends one compressed vector to all its neighbors.
+
+Convergence:
+    With a constant step size, CHOCO-SGD converges to a neighborhood of the optimum of size O(η²). With a decaying step
+    size, it converges to the optimum, with an error of O(1/T) after T rounds.
+
+Special cases:
+    Without compression and with γ = 1, CHOCO-SGD is ATC diffusion. `tests/reductions` checks this.
+
+Differences from the paper:
+    The recursion is the paper's. Some public implementations apply (4) before (2), with the old references.
+
+References:
     Koloskova, Stich, Jaggi. Decentralized stochastic optimization and gossip algorithms with compressed communication.
     ICML 2019. arXiv 1902.00340. Algorithm 2.
 """

@@ -1,19 +1,35 @@
-"""Decentralized (stochastic) gradient descent, in its two orders.
+"""Decentralized gradient descent alternates between a gradient step and an average with the neighbors.
+
+The order of these two steps gives two methods:
 
     combine then adapt (D-PSGD, DGD)    x_i ← Σ_j w_ij x_j − η g_i(x_i)             -> N_i : x_i
     adapt then combine (ATC diffusion)  x_i ← Σ_j w_ij (x_j − η g_j(x_j))           -> N_i : x_i − η g_i
 
-With a nonsmooth term h, D-PSGD ends its round with the proximal operator of η h.
+If the problem has a nonsmooth term h, D-PSGD ends its round with the proximal operator of η h.
 
-Symbols    x (n, d) iterate;  W mixing matrix, applied as x_i − Σ_j w_ij (x_i − x_j)
-Parameters step_size > 0: η; CTA needs η ≤ (1 + λ_min(W))/L.  decay ≥ 0: η_k = η/(1 + decay·k).
-           mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
-Per round  one gradient, one exchange of d numbers.
-Converges  to an O(η) neighborhood of the optimum with constant steps (bias from heterogeneous data), exactly with decay.
-Reduces    complete graph with W = 11ᵀ/N, ATC: centralized gradient descent (tests/reductions).
-Differs    nothing.
+Args:
+    step_size: The initial step size η, which must be positive. D-PSGD needs η ≤ (1 + λ_min(W))/L.
+    decay: The decay rate of the step size, at least 0. Round k uses η/(1 + decay·k).
+    mixing_step: The factor γ > 0 in I − γ(I − W), which replaces W. It is 1 in the paper and by default, and "auto"
+        searches it.
 
-References
+State:
+    x (n, d): The models of the local agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends one vector to all its neighbors.
+
+Convergence:
+    With a constant step size, both methods converge to a neighborhood of the optimum of size O(η), because
+    heterogeneous data leave a bias. With a decaying step size, they converge to the optimum.
+
+Special cases:
+    On the complete graph with W = 11ᵀ/N, ATC diffusion is centralized gradient descent. `tests/reductions` checks this.
+
+Differences from the paper:
+    The recursion is the paper's. We compute the average as x_i − Σ_j w_ij (x_i − x_j).
+
+References:
     Lian et al. Can decentralized algorithms outperform centralized algorithms? NeurIPS 2017. Algorithm 1.
     Nedić, Ozdaglar. Distributed subgradient methods for multi-agent optimization. IEEE TAC 2009.
 """

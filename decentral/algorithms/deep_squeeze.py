@@ -1,17 +1,35 @@
 """DeepSqueeze: error-compensated compressed gossip.
 
+Each agent takes a gradient step, and compresses its whole model. It keeps the compression error δ_i, and adds it to the
+next message. The gossip step uses the compressed models:
+
     x_i ← x_i − η g_i(x_i) ;  v = x_i + δ_i ;  q_i = C(v)               -> N_i : q_i      (1)
     δ_i ← v − q_i                                                                         (2)
     x_i ← x_i + γ Σ_j w_ij (q_j − q_i)                                                    (3)
 
-Symbols    x (n, d) iterate;  e (n, d) the compression error δ that is carried over
-Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contractive.
-Per round  one gradient, one compressed vector to all neighbors.
-Converges  to a neighborhood; its floor is larger than that of CHOCO-SGD with strong compression.
-Reduces    identity: CHOCO-SGD with identity (tests/reductions).
-Differs    nothing.
+Args:
+    step_size: The step size η, which must be positive.
+    mixing_step: The mixing step size γ, in (0, 1].
+    compressor: The compressor C, which should be contractive.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    e (n, d): The compression errors δ_i.
+
+Cost of a round:
+    An agent computes one gradient, and sends one compressed vector to all its neighbors.
+
+Convergence:
+    DeepSqueeze converges to a neighborhood of the optimum. With strong compression, its error floor is higher than that
+    of CHOCO-SGD.
+
+Special cases:
+    Without compression, DeepSqueeze and CHOCO-SGD are the same method. `tests/reductions` checks this.
+
+Differences from the paper:
+    There are none.
+
+References:
     Tang et al. DeepSqueeze: decentralization meets error-compensated compression. arXiv 1907.07346.
 """
 

@@ -1,23 +1,53 @@
-"""DPDC: compressed distributed primal-dual methods, algorithms 1 to 3. Algorithm 1 is:
+"""The paper on compressed distributed primal-dual methods has three algorithms: DPDC, DPDC-2 and DPDC-3.
+
+In algorithm 1, each agent compresses the difference between its model and a reference a_i that its neighbors also hold.
+This gives everyone estimates x̂ = a + q of the models. Their disagreement Lx̂ pulls the models together, and
+accumulates in the dual variable v_i:
 
     q_i = C(x_i − a_i) ;  Lx̂ = Σ_j ((a_i + q_i) − (a_j + q_j))          -> N_i : q_i      (1)
     x_i⁺ = x_i − η (α Lx̂ + β v_i + g_i(x_i)) ;  v_i ← v_i + η β Lx̂                        (2)
     a_j ← a_j + ψ q_j                             for j = i and all neighbors             (3)
 
-Symbols    x (n, d) iterate;  v (n, d) dual, Σ_i v_i = 0;  a (n + g, d) references;  e (n, d) compression error
-Parameters step_size: η.  penalty: α.  dual_step: β.  reference_step: ψ.  error_decay: σ (algorithm 2).
-           scale: s₀, scale_decay: w (algorithm 3).  compressor: C.
-           weighted: Lap is I − W, as in the authors' experiments, and not the Laplacian with unit weights. The paper covers both.
-Start      a_i = x_i. With zero_references or `published`, a_i = 0 as in the authors' code: the first message is then
-           the whole model, and its compression error moves the agents.
-Per round  one gradient; one compressed vector to all neighbors (algorithm 2: two).
-Converges  linearly under the P-Ł condition, O(1/T) to a stationary point for smooth nonconvex F.
-Reduces    algorithm 2 with σ = 0 is algorithm 1 (tests/reductions).
-Differs    q is formed at the start of a round from the x of the last one, not at its end: the same iterates, no message
-           before round 0.  Each agent keeps its neighbors' a_j and sums differences, in place of the running b = a − Lap a,
-           which drifts in floating point.  s_k is kept from underflowing.
+Lx̂ is the product of the graph Laplacian Lap with x̂, and x_i⁺ is the next model.
 
-References
+Args:
+    step_size: The step size η, which must be positive.
+    penalty: The weight α of the disagreement.
+    dual_step: The weight β of the dual variable.
+    reference_step: The step size ψ of the references.
+    compressor: The compressor C.
+    weighted: Whether Lap is I − W, as in the authors' experiments, or has unit weights. The paper covers both.
+    error_decay: The factor σ on the compression error in DPDC-2, in [0, 1).
+    scale, scale_decay: The initial scale s₀ of the quantizer in DPDC-3, and the factor w in (0, 1) by which it shrinks.
+
+State:
+    x (n, d): The models of the local agents.
+    v (n, d): The dual variables. They sum to zero over all agents.
+    a (n + g, d): The references, for the local agents and their neighbors.
+    e (n, d): The compression errors. Only DPDC-2 stores them.
+
+Initialization:
+    The method starts with a_i = x_i. With `zero_references` or `published = true`, it starts with a_i = 0, as the
+    authors' code does. The first message is then the whole model, and its compression error moves the agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends one compressed vector to all its neighbors. In DPDC-2, it sends two.
+
+Convergence:
+    The methods converge linearly under the Polyak-Łojasiewicz condition. On a smooth nonconvex loss, they approach a
+    stationary point at the rate O(1/T) over T rounds.
+
+Special cases:
+    With σ = 0, DPDC-2 is DPDC. `tests/reductions` checks this.
+
+Differences from the paper:
+    We form q at the start of a round, and not at the end of the previous one. The iterates are the same, and no message
+    precedes round 0.
+
+    The paper keeps the running sum b = a − Lap a, which drifts in floating point. We keep a copy of each neighbor's
+    reference instead, and sum differences. We also keep the scale s_k of DPDC-3 from underflowing.
+
+References:
     Yi, Zhang, Yang, Chai, Johansson. Communication compression for distributed nonconvex optimization. IEEE TAC 2023.
     arXiv 2201.03930. Algorithms 1, 2, 3.
 """
@@ -143,7 +173,8 @@ class DPDC(Algorithm):
 class DPDC2(DPDC):
     """DPDC-2: DPDC with error feedback, for biased compressors.
 
-    In algorithm 2, a second message q̂_i takes the place of q_i in Lx̂, but not in (3):
+    Algorithm 2 sends a second message q̂_i, which includes the past compression error e_i. It takes the place of q_i in
+    Lx̂, but not in (3):
 
         q̂_i = C(σ e_i + x_i − a_i) ;  e_i ← σ e_i + x_i − a_i − q̂_i         -> N_i : q̂_i
     """
@@ -186,12 +217,13 @@ class DPDC2(DPDC):
 class DPDC3(DPDC):
     """DPDC-3: DPDC with a quantizer whose grid shrinks in each round.
 
-    Algorithm 3 has an absolute quantizer Q, and in place of (1) and (3):
+    Algorithm 3 uses a quantizer Q with a bounded absolute error, and a scale s_k that shrinks in each round k. It
+    replaces (1) and (3) by:
 
         x̂_j ← x̂_j + s_k Q((x_j − x̂_j)/s_k) ;  s_k = s₀ wᵏ ;  Lx̂ = Lap x̂
 
-    Where s_k shrinks faster than x − x̂, Q clips and the method stalls; a run reports the number of clipped entries.
-    `a` holds x̂, and `reference_step` is not used.
+    If s_k shrinks faster than x − x̂, Q clips and the method stalls. A run reports the number of clipped entries.
+    The array `a` holds x̂, and `reference_step` is not used.
     """
 
     scale: float = 1.0

@@ -1,20 +1,38 @@
-"""Exact diffusion, also known as NIDS, and D², in the form whose dual sum is exact in floating point.
+"""Exact diffusion, NIDS and D² share one iteration.
+
+Each agent takes a gradient step, which its dual variable d_i corrects. Its disagreement t with the neighbors then
+updates both the dual variable and the model:
 
     y = x_i − η g_i(x_i) − d_i                                          -> N_i : y        (1)
     t = s Σ_j w_ij (y_i − y_j) ;  d_i ← d_i + t ;  x_i ← y − t ;   s = ½, and 1 for D²    (2)
 
-Symbols    x (n, d) iterate;  dual (n, d) d_i, Σ_i d_i = 0, d_i → −η ∇f_i(x*)
-Parameters step_size in (0, 2/L): η, whatever the graph. D² needs λ_min(W) > −1/3.
-           mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
-           warm_start (NIDS): first x ← prox_ηh(x − η g(x)) without an exchange, as its paper does. `published` implies it.
-           The papers of exact diffusion and D² mix their first step too.
-Per round  one gradient, one vector to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients.
-Reduces    LEAD and COLD with identity and the same γ; ProxSkip with p = β = χ = 1 (tests/reductions).
-Differs    eliminating d gives the published x_{k+1} = W̄(ψ_k + x_k − ψ_{k−1}), ψ = x − η g, with W̄ = (I + W)/2, and W for D²; that
-           form loses Σ d_i = 0 in floating point.
+Args:
+    step_size: The step size η, in (0, 2/L) on every graph. D² also needs λ_min(W) > −1/3.
+    mixing_step: The factor γ > 0 in I − γ(I − W), which replaces W. It is 1 in the paper and by default, and "auto"
+        searches it.
+    warm_start: Whether NIDS takes the step x ← prox_ηh(x − η g(x)) without an exchange before the first round, as its
+        paper does. `published = true` implies it. The papers of exact diffusion and D² mix their first step too.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    dual (n, d): The dual variables d_i. They sum to zero over all agents, and converge to −η ∇f_i(x*).
+    shift (n, d): The displacements e_i of NIDS. They are stored only with a nonsmooth term.
+
+Cost of a round:
+    An agent computes one gradient, and sends one vector to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, the methods converge linearly to the optimum.
+
+Special cases:
+    Exact diffusion is LEAD or COLD without compression, at the same γ. It is also ProxSkip with p = χ = 1.
+    `tests/reductions` checks these identities.
+
+Differences from the paper:
+    The papers eliminate d, and write x_{k+1} = W̄(ψ_k + x_k − ψ_{k−1}) with ψ = x − η g. Here W̄ is (I + W)/2, or W for
+    D². We keep d, because that form does not preserve Σ d_i = 0 in floating point.
+
+References:
     Yuan, Ying, Zhao, Sayed. Exact diffusion for distributed optimization and learning I. IEEE TSP 2019.
     Li, Shi, Yan. A decentralized proximal-gradient method with network independent step-sizes (NIDS). IEEE TSP 2019.
     Tang, Lian, Yan, Zhang, Liu. D²: Decentralized training over decentralized data. ICML 2018.
@@ -99,7 +117,7 @@ class ExactDiffusion(Algorithm):
 class NIDS(ExactDiffusion):
     """NIDS: the iteration of exact diffusion, with proximal steps for nonsmooth problems.
 
-    All agents have the same step size here. The paper begins with a plain gradient step.
+    In our NIDS, all agents have the same step size. The paper begins with a plain gradient step (`warm_start`).
     NIDS also takes a nonsmooth term h. It sends y + e_i, where e_i is the last displacement by the proximal operator:
 
         t = ½ Σ_j w_ij (y_i + e_i − y_j − e_j) ;  x_i ← prox_ηh(y − t) ;  e_i ← x_i − (y − t)   (3)

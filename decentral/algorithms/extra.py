@@ -1,23 +1,41 @@
 """EXTRA: exact first-order decentralized descent.
 
+EXTRA removes the bias of decentralized gradient descent with a correction from the previous round. For the models x_k
+and gradients g_k of all agents in round k, the paper's recursion is:
+
     x₁ = W x₀ − η g₀ ;   x_{k+1} = (I + W) x_k − ½(I + W) x_{k−1} − η (g_k − g_{k−1})       -> N_i : x
 
-written with its dual, so that no sum drifts:
+We compute it with a dual variable p_i, so that no sum drifts in floating point:
 
     x_i⁺ = x_i − η g_i(x_i) − Σ_j w_ij (x_i − x_j) − p_i ;   p_i ← p_i + ½ Σ_j w_ij (x_i − x_j)              (1)
 
-with the x of the round's start in both sums and p_0 = 0: subtracting two rounds gives the recursion above.
-With a nonsmooth term h, x_i⁺ then passes through the proximal operator of η h. That is PG-EXTRA.
+Both sums use the models from the start of the round, and p_i starts at 0. Subtracting two consecutive rounds gives the
+paper's recursion. If the problem has a nonsmooth term h, the next model x_i⁺ then passes through the proximal operator
+of η h, and the method is PG-EXTRA.
 
-Symbols    x (n, d) iterate;  p (n, d) dual, Σ_i p_i = 0
-Parameters step_size > 0: η < (5 + 3 λ_min(W))/(4L), tight.
-           mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
-Per round  one gradient, one vector to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients.
-Reduces    LT-ADMM with τ = 1 is EXTRA with W = I − β ρ Lap (tests/reductions).
-Differs    nothing.
+Args:
+    step_size: The step size η. It must be positive and below (5 + 3 λ_min(W))/(4L), and this bound is tight.
+    mixing_step: The factor γ > 0 in I − γ(I − W), which replaces W. It is 1 in the paper and by default, and "auto"
+        searches it.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    p (n, d): The dual variables. They sum to zero over all agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends one vector to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, EXTRA converges linearly to the optimum.
+
+Special cases:
+    LT-ADMM with one local step is EXTRA with W = I − β ρ Lap, where β and ρ are its dual step size and penalty, and Lap
+    is the graph Laplacian. `tests/reductions` checks this.
+
+Differences from the paper:
+    There are none.
+
+References:
     Shi, Ling, Wu, Yin. EXTRA: an exact first-order algorithm for decentralized consensus optimization. SIOPT 2015.
     Shi, Ling, Wu, Yin. A proximal gradient algorithm for decentralized composite optimization. IEEE TSP 2015.
 """

@@ -1,16 +1,26 @@
 """No communication: the baseline in which each agent trains on its own data alone.
 
+Each agent takes plain gradient steps:
+
     x_i ← x_i − η g_i(x_i)
 
-No agent has the mean model, so `loss`, `gap`, `grad_norm_sq` and the test metrics are those of the agents' own models on all
-data, averaged over the agents. `error_rate` stays empty.
+No agent has the mean model. So `loss`, `gap`, `grad_norm_sq` and the test metrics evaluate each agent's own model on
+all data, and average over the agents. `error_rate` stays empty.
 
-Symbols    x (n, d) iterate
-Parameters step_size > 0: η.
-Per round  one gradient, and no message. The graph only sets the number of agents.
-Converges  to each agent's own optimum.
-Reduces    one agent: gradient descent.
-Differs    nothing.
+Args:
+    step_size: The step size η, which must be positive.
+
+State:
+    x (n, d): The models of the local agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends nothing. The graph only sets the number of agents.
+
+Convergence:
+    Each agent converges to the optimum of its own loss.
+
+Special cases:
+    With one agent, the method is gradient descent.
 """
 
 from __future__ import annotations

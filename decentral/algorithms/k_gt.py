@@ -1,19 +1,38 @@
 """K-GT: gradient tracking with local steps.
 
+Each agent takes K gradient steps, to which it adds a correction c_i. Their mean direction z_i tracks the mean gradient
+of the round. The agent then gossips z_i to update its correction, and its new model u_i to approach its neighbors:
+
     φ⁰ = x_i ;  φᵗ⁺¹ = φᵗ − η (g_i(φᵗ) + c_i)     t = 0 … K − 1                           (1)
     z_i = (x_i − φ^K)/(Kη) ;  u_i = x_i − K η_s η z_i                   -> N_i : z, u     (2)
     c_i ← c_i − γ Σ_j w_ij (z_i − z_j)                                                    (3)
     x_i ← u_i − γ Σ_j w_ij (u_i − u_j)                                                    (4)
 
-Symbols    x (n, d) iterate;  c (n, d) correction, Σ_i c_i = 0, c_i → −∇f_i(x*);  z_i tracks the mean gradient of a round
-Parameters local_steps ≥ 1: K.  step_size > 0: η.  outer_step > 0: η_s.  mixing_step > 0: γ, 1 in the paper.
-Per round  K gradients, two vectors to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients, no client drift for any K.
-Reduces    K = η_s = 1: gradient tracking;  W = 11ᵀ/N: Scaffold with option II (tests/reductions).
-Differs    the equations are those of a re-implementation, since the paper was not at hand.  c_0 = 0, which needs no mean
-           over all agents.  γ is ours, so that the search has the same freedom as for other methods.
+Args:
+    local_steps: The number K of local steps, at least 1.
+    step_size: The step size η, which must be positive.
+    outer_step: The factor η_s > 0 on the displacement of the local steps.
+    mixing_step: The mixing step size γ > 0, which is 1 in the paper.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    c (n, d): The corrections. They sum to zero over all agents, and converge to −∇f_i(x*).
+
+Cost of a round:
+    An agent computes K gradients, and sends two vectors to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, K-GT converges linearly to the optimum. It has no client drift for any K.
+
+Special cases:
+    With K = η_s = 1, K-GT is gradient tracking. With W = 11ᵀ/N, it is Scaffold with option II. `tests/reductions`
+    checks these identities.
+
+Differences from the paper:
+    We did not have the paper, and took the equations from a re-implementation. The corrections start at 0, which needs
+    no mean over all agents. We added γ, so that the step-size search has the same freedom as for other methods.
+
+References:
     Liu, Lin, Koloskova, Stich. Decentralized gradient tracking with local steps. Optimization Methods and Software 2025.
 """
 

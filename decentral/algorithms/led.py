@@ -1,19 +1,38 @@
 """LED: exact diffusion with local steps.
 
+Each agent takes τ gradient steps, which its dual variable y_i corrects. It then averages the result φ_i = φ^τ with its
+neighbors. The dual variable accumulates what this average changed:
+
     φ⁰ = x_i ;  φᵗ⁺¹ = φᵗ − α g_i(φᵗ) − β y_i     t = 0 … τ − 1         -> N_i : φ^τ      (1)
     x_i ← φ_i − (γ/2) Σ_j w_ij (φ_i − φ_j)                                                (2)
     y_i ← y_i + φ_i − x_i                                                                 (3)
 
-Symbols    x (n, d) iterate;  y (n, d) dual, Σ_i y_i = 0, β y_i → −α ∇f_i(x*)
-Parameters local_steps ≥ 1: τ.  step_size > 0: α, O(1/(τL)).  dual_step > 0: β; "auto" starts from 1/τ.  mixing_step > 0: γ.
-Per round  τ gradients, one vector to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients, no client drift for any τ.
-Reduces    τ = β = γ = 1: exact diffusion;  uncompressed LEAD with local steps and κ = βτ (tests/reductions).
-Differs    the equations are those of a re-implementation, since the paper's algorithm box was not at hand. They mix with W;
-           here W is replaced by I − (γ/2)(I − W), which is (I + W)/2 at γ = 1, as in exact diffusion. γ = 2 gives W itself,
-           which needs λ_min(W) > −1/3.  y_0 = 0.
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size α > 0, of the order of 1/(τL).
+    dual_step: The weight β > 0 of the dual variable. "auto" starts from 1/τ.
+    mixing_step: The mixing step size γ, which must be positive.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    y (n, d): The dual variables. They sum to zero over all agents, and β y_i converges to −α ∇f_i(x*).
+
+Cost of a round:
+    An agent computes τ gradients, and sends one vector to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, LED converges linearly to the optimum. It has no client drift for any τ.
+
+Special cases:
+    With τ = β = γ = 1, LED is exact diffusion. It is also our variant of LEAD without compression, with local steps and
+    the dual step size κ = βτ. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We did not have the paper's pseudocode, and took the equations from a re-implementation. They mix with W, and we mix
+    with I − (γ/2)(I − W). At γ = 1 this is (I + W)/2, as in exact diffusion. At γ = 2 it is W, which needs
+    λ_min(W) > −1/3. The dual variables start at 0.
+
+References:
     Alghunaim. Local exact-diffusion for decentralized optimization and learning. IEEE TAC 2024. arXiv 2302.00620.
 """
 

@@ -1,25 +1,53 @@
 """LT-ADMM: ADMM with local training.
 
+ADMM has each agent solve a local problem in every round. LT-ADMM takes τ gradient steps on that problem instead. Agent
+i has d_i neighbors, and keeps an edge variable z_ij for each. These variables give the correction c_i of its steps, and
+one message along each arc updates them:
+
     c_i = ρ d_i x_i − Σ_j z_ij ;  φ⁰ = x_i                                                (1)
     φᵗ⁺¹ = φᵗ − γ g_i(φᵗ) − β c_i                 t = 0 … τ − 1                           (2)
     x_i = φ^τ                                                                             (3)
     m_ij = z_ij − 2ρ x_i                                                -> j : m_ij       (4)
     z_ij ← (1 − α) z_ij − α m_ji                                                          (5)
 
-Symbols    x (n, d) iterate;  z (m, d) edge variables z_ij on the arcs i→j
-Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  penalty > 0: ρ.  dual_step > 0: β; c = τ β ρ l_u / 2 < 1 in the paper's
-           lemma (stable to 4/3); "auto": c = 0.9.  relaxation in (0, 1]: α, 1/2 in the paper and by default; "auto"
-           searches it.  Only β ρ matters.
-Start      z_ij = ρ x_i, so that c_i = 0 in the first round. Any z is admissible, but z = 0 would multiply the model
-           by 1 − τ β ρ d_i.
-Per round  τ gradients, one exchange of d numbers on each arc. It does not write x, so it runs beside the next gradient.
-Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients, no client drift for any τ.
-           On an unreliable network or a time-varying graph, (5) is made only where m_ji arrives.
-           With masses m_i, the step γ g + β c of (2) is divided by m_i, and l_u is that of M⁻¹ Lap.
-Reduces    τ = 1: EXTRA with W = I − β ρ Lap, and DLM (tests/reductions).
-Differs    nothing in the recursion. A co-author's library, decent-bench, starts at z_ij = x_i, which is our start if ρ = 1.
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size γ, which must be positive.
+    penalty: The ADMM penalty ρ > 0. Only the product β ρ matters.
+    dual_step: The step size β > 0 of the correction. The paper's lemma requires c = τ β ρ l_u/2 to be below 1, where
+        l_u is the largest eigenvalue of the graph Laplacian Lap. The method is stable up to c = 4/3, and the formula
+        for "auto" gives c = 0.9.
+    relaxation: The relaxation α, in (0, 1]. It is 1/2 in the paper and by default, and "auto" searches it.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    z (m, d): The edge variables z_ij, one for each arc from i to j.
+
+Initialization:
+    The method starts with z_ij = ρ x_i, so that c_i = 0 in the first round. Any z is admissible, but z = 0 would
+    multiply the model by 1 − τ β ρ d_i.
+
+Cost of a round:
+    An agent computes τ gradients, and sends one vector along each arc. The exchange does not change x, so it overlaps
+    with the next gradient.
+
+Convergence:
+    For strongly convex losses, LT-ADMM converges linearly to the optimum with full or variance-reduced gradients. It
+    has no client drift for any τ.
+
+    On an unreliable network or a time-varying graph, (5) applies only where m_ji arrives. With
+    `graph.weights = "uniform"`, each agent divides the step γ g + β c of (2) by its mass, which is proportional to
+    1 + d_i. Then l_u is the largest eigenvalue of M⁻¹ Lap, where M is the diagonal matrix of the masses.
+
+Special cases:
+    With τ = 1, LT-ADMM is EXTRA with W = I − β ρ Lap, and also DLM (decentralized linearized ADMM). `tests/reductions`
+    checks these identities.
+
+Differences from the paper:
+    The recursion is the paper's. A co-author's library, decent-bench, starts with z_ij = x_i, which is our start if
+    ρ = 1.
+
+References:
     Ren, Bastianello, Johansson, Parisini. Communication-efficient stochastic distributed learning. arXiv 2501.13516.
 """
 

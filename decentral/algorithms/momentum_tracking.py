@@ -1,21 +1,42 @@
 """Momentum Tracking: gradient tracking applied to each agent's momentum, so that all agents follow the mean momentum.
 
+Each agent accumulates its gradients in a momentum u_i. A correction c_i tracks how far this momentum is from the mean
+over all agents, and the agent steps along u_i − c_i. Here g_i is the gradient at x_i, including weight decay:
+
     u_i = c_i = (g_i − mean g)/(1 − β)                  in round 0 only, by one all-reduce             (1)
     u_i ← β u_i + g_i                                                                                  (2)
     x_i ← Σ_j w_ij x_j − η (u_i − c_i)                  -> N_i : x_i                                   (3)
     c_i ← Σ_j w_ij (c_j − u_j) + u_i                    -> N_i : u_i − c_i                             (4)
 
-Symbols    x (n, d) iterate;  u (n, d) momentum;  c (n, d) correction, Σ_i c_i = 0;  g_i gradient at x_i, plus decay·x_i
-Parameters step_size > 0: η.  momentum in [0, 1): β.  weight_decay ≥ 0: decay.
-           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
-           warm_start: apply (1). Without it u and c start at 0, and only neighbors ever communicate.
-Per round  one gradient, two vectors to all neighbors. The bytes of (1) are counted as those of a federated mean.
-Converges  to the optimum with constant steps, full gradients and no weight decay, also where data differ.
-Reduces    β = 0 without (1): DIGing. The mean of the agents makes the steps of SGD with momentum on their mean gradient (tests/reductions).
-Differs    the equations were read from the authors' code (yukiTakezawa/MomentumTracking), which weights all neighbors equally and sends
-           (3) and (4) in two messages. Here W is the graph's, and one message holds both.
+Args:
+    step_size: The step size η, which must be positive.
+    momentum: The momentum β, in [0, 1).
+    weight_decay: The multiple of x_i that is added to the gradient, at least 0.
+    warm_up, cosine: The rounds of a linear warm-up of η, and of its cosine decay to a tenth. 0 turns either off.
+    warm_start: Whether to apply (1). Without it, u and c start at 0, and only neighbors ever communicate.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    u (n, d): The momenta.
+    c (n, d): The corrections. They sum to zero over all agents.
+
+Cost of a round:
+    An agent computes one gradient, and sends two vectors to all its neighbors. The bytes of (1) are counted like those
+    of a mean on a server.
+
+Convergence:
+    With a constant step size, full gradients and no weight decay, the method converges to the optimum, also on
+    heterogeneous data.
+
+Special cases:
+    With β = 0 and without (1), the method is DIGing. The mean of the models takes the steps of SGD with momentum on the
+    agents' mean gradient. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We took the equations from the authors' code (yukiTakezawa/MomentumTracking). It weights all neighbors equally, and
+    sends (3) and (4) in two messages. We use the graph's mixing matrix, and one message holds both vectors.
+
+References:
     Takezawa, Bao, Niwa, Sato, Yamada. Momentum Tracking: momentum acceleration for decentralized deep learning on heterogeneous data.
     TMLR 2023.
 """

@@ -1,18 +1,39 @@
 """ProxSkip (Scaffnew) on a graph: agents communicate only in random rounds, which a shared coin selects.
 
+In every round, each agent takes a gradient step, which its dual variable y_i corrects. With probability p, the agents
+then gossip and update their dual variables:
+
     z = x_i − η g_i(x_i) − y_i ;   coin θ_k ~ Bernoulli(p), the same on all agents                           (1)
     θ = 1 :  x_i = z_i − (1/2χ) Σ_j w_ij (z_i − z_j) ;  y_i ← y_i + p (z_i − x_i)          -> N_i : z        (2)
     θ = 0 :  x_i = z_i                                                                     no communication
 
-Symbols    x (n, d) iterate;  y (n, d) dual, Σ_i y_i = 0, y_i → −η ∇f_i(x*)
-Parameters step_size in (0, 2/L): η.  probability in (0, 1]: p; "auto": 1/√κ, at least 0.2.  chi ≥ 1: χ.
-           mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
-Per round  one gradient; one vector to all neighbors with probability p.
-Converges  linearly to the optimum; O(√κ log 1/ε) communications at p ~ 1/√κ, plus a factor of the graph.
-Reduces    p = 1, χ = 1: exact diffusion (tests/reductions).
-Differs    the sign of y, as in the decentralized papers; all agents compute the coin from the seed, without communication.
+Args:
+    step_size: The step size η, in (0, 2/L).
+    probability: The probability p, in (0, 1]. The formula for "auto" is 1/√κ, but at least 0.2, where κ is the
+        condition number of the loss.
+    chi: The divisor χ of the gossip step, at least 1.
+    mixing_step: The factor γ > 0 in I − γ(I − W), which replaces W. It is 1 in the paper and by default, and "auto"
+        searches it.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    y (n, d): The dual variables. They sum to zero over all agents, and converge to −η ∇f_i(x*).
+
+Cost of a round:
+    An agent computes one gradient. With probability p, it sends one vector to all its neighbors.
+
+Convergence:
+    ProxSkip converges linearly to the optimum. With p of the order of 1/√κ, it reaches the accuracy ε in O(√κ log 1/ε)
+    communications, apart from a factor that depends on the graph.
+
+Special cases:
+    With p = χ = 1, ProxSkip is exact diffusion. `tests/reductions` checks this.
+
+Differences from the paper:
+    The sign of y is that of the papers on the decentralized method. All agents compute the coin from the run's seed,
+    without communication.
+
+References:
     Mishchenko, Malinovsky, Stich, Richtárik. ProxSkip. ICML 2022. arXiv 2202.09357.
     Guo, Alghunaim, Yuan, Condat, Cao. Revisiting decentralized ProxSkip. arXiv 2310.07983.
 """

@@ -1,19 +1,41 @@
 """Quasi-global momentum (QG-DSGDm): the momentum averages the change of the model after mixing, not the local gradients.
 
+Each agent takes a step with its momentum m_i, and averages with its neighbors to get its next model x_i⁺. The momentum
+follows the whole change of the model, so it also reflects the neighbors' data. Here g_i is the gradient at x_i,
+including weight decay:
+
     v = g_i + β m_i                                     with Nesterov's momentum g_i + β v             (1)
     x_i⁺ = Σ_j w_ij y_j ,  y_i = x_i − η v              -> N_i : y_i                                   (2)
     m_i ← μ m_i + (1 − μ)(x_i − x_i⁺)/η                                                                (3)
 
-Symbols    x (n, d) iterate;  m (n, d) momentum, which starts at 0;  g_i gradient at x_i, plus decay·x_i
-Parameters step_size > 0: η.  momentum, averaging in [0, 1): β, μ.  nesterov: the paper's QG-DSGDm-N.  weight_decay ≥ 0: decay.
-           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
-Per round  one gradient, one vector to all neighbors.
-Converges  to a neighborhood of the optimum with constant steps. Its fixed points are those of ATC diffusion with the same η.
-Reduces    β = 0: ATC diffusion. One agent and μ = 0: SGD with momentum (tests/reductions).
-Differs    nothing from the authors' code (epfml/quasi-global-momentum) at its defaults, from which the equations were read. Its options
-           to clip (1) and to apply (3) less often are left out.
+Args:
+    step_size: The step size η, which must be positive.
+    momentum: The weight β of the momentum in a step, in [0, 1).
+    averaging: The factor μ of the running average (3), in [0, 1).
+    nesterov: Whether to use Nesterov's momentum, which gives the paper's QG-DSGDm-N.
+    weight_decay: The multiple of x_i that is added to the gradient, at least 0.
+    warm_up, cosine: The rounds of a linear warm-up of η, and of its cosine decay to a tenth. 0 turns either off.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    m (n, d): The momenta, which start at 0.
+
+Cost of a round:
+    An agent computes one gradient, and sends one vector to all its neighbors.
+
+Convergence:
+    With a constant step size, the method converges to a neighborhood of the optimum. Its fixed points are those of ATC
+    diffusion with the same η.
+
+Special cases:
+    With β = 0, the method is ATC diffusion. With one agent and μ = 0, it is SGD with momentum. `tests/reductions`
+    checks these identities.
+
+Differences from the paper:
+    We took the equations from the authors' code (epfml/quasi-global-momentum), and match it at its defaults. We leave
+    out its options to clip (1) and to apply (3) less often.
+
+References:
     Lin, Karimireddy, Stich, Jaggi. Quasi-global momentum: accelerating decentralized deep learning on heterogeneous data. ICML 2021.
     arXiv 2102.04761.
 """

@@ -1,19 +1,38 @@
 """RelaySGD: agents relay sums along a tree, so that each averages all models, the distant ones with a delay.
 
+Each agent takes a gradient step, and appends the count 1 to the result. To each neighbor it sends the sum of this
+vector and the last messages of its other neighbors. Its new model is the sum s of all models that have reached it,
+divided by their number n:
+
     y_i = (x_i − η g_i(x_i), 1)                                                           (1)
     m_ij = y_i + Σ_{k≠j} m_ki                                           -> j : m_ij       (2)
     (s, n) = y_i + Σ_j m_ji ;  x_i ← s / n                                                (3)
 
-Symbols    x (n, d) iterate;  heard (m, d + 1) m_ji on the arc i→j: the sum of the models behind j, and their number
-Parameters step_size > 0: η, which must shrink as the diameter of the tree grows.
-Per round  one gradient, one exchange of d + 1 numbers on each arc.
-Converges  to the optimum with constant steps and full gradients, also where data differ.
-Reduces    the graph of two agents: centralized gradient descent (tests/reductions).
-Differs    until the sums have crossed the tree, the authors' code (epfml/relaysgd) by default counts each missing model as the starting
-           point, where (3) leaves it out. That code can also divide the entries between two trees; here there is one.
-           For local momentum use estimator "momentum" (docs/networks.md).
+The graph must be a tree. For local momentum, use the estimator "momentum" (docs/networks.md).
 
-References
+Args:
+    step_size: The step size η > 0, which must shrink as the diameter of the tree grows.
+
+State:
+    x (n, d): The models of the local agents.
+    heard (m, d + 1): The last message m_ji, stored on the arc from i to j. It has the sum of the models on j's side of
+        the tree, and their number.
+
+Cost of a round:
+    An agent computes one gradient, and sends d + 1 numbers along each arc.
+
+Convergence:
+    With a constant step size and full gradients, RelaySGD converges to the optimum, also on heterogeneous data.
+
+Special cases:
+    With two agents, RelaySGD is centralized gradient descent. `tests/reductions` checks this.
+
+Differences from the paper:
+    Until the sums have crossed the tree, (3) leaves out the missing models. By default, the authors' code
+    (epfml/relaysgd) counts each as the starting point. That code can also divide the parameters between two trees, and
+    we use one.
+
+References:
     Vogels, He, Koloskova, Karimireddy, Lin, Stich, Jaggi. RelaySum for decentralized deep learning on heterogeneous data.
     NeurIPS 2021. Algorithm 1.
 """

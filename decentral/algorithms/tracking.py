@@ -1,20 +1,40 @@
-"""Gradient tracking: DIGing and its adapt-then-combine form.
+"""Gradient tracking removes the bias of decentralized gradient descent on heterogeneous data.
+
+Each agent steps along a tracker y, which it averages with its neighbors and updates with the change of its gradient.
+The equations are for all agents together, and ⁺ marks the next value. DIGing averages before each update, and ATC
+tracking after it:
 
     DIGing         x⁺ = W x − η y ;            y⁺ = W y + g(x⁺) − g(x)                     -> N_i : x, y
     ATC tracking   x⁺ = W (x − η y) ;          y⁺ = W (y + g(x⁺) − g(x))                   -> N_i : both brackets
 
-Symbols    x (n, d) iterate;  y (n, d) tracker, mean y = mean gradient at all times;  g (n, d) last gradient
-Parameters step_size > 0: η, O((1 − λ₂)²/L) in the worst case; "auto" is min(0.3, 2(1 − λ₂))/L (ATC: min(0.9, 4(1 − λ₂))/L).
-           mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
-Per round  one gradient, two vectors to all neighbors.
-Converges  linearly to the optimum with full gradients.
-Reduces    DIGing: BEER with identity.
-Differs    DIGing sends x and y of one round as one message, of which y arrives beside the gradient. ATC tracking needs two
-           messages, as y waits for the new x.
+Args:
+    step_size: The step size η > 0, of the order of (1 − λ₂)²/L in the worst case. The formula for "auto" is min(0.3,
+        2(1 − λ₂))/L for DIGing, and min(0.9, 4(1 − λ₂))/L for ATC tracking.
+    mixing_step: The factor γ > 0 in I − γ(I − W), which replaces W. It is 1 in the paper and by default, and "auto"
+        searches it.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    y (n, d): The trackers. Their mean over all agents always equals the mean gradient.
+    g (n, d): The last gradients.
+
+Cost of a round:
+    An agent computes one gradient, and sends two vectors to all its neighbors.
+
+Convergence:
+    With full gradients, both methods converge linearly to the optimum.
+
+Special cases:
+    DIGing is BEER without compression.
+
+Differences from the paper:
+    DIGing sends x and y as two parts of one message, and y travels while the gradient is computed. ATC tracking needs
+    two messages, because its y depends on the new x.
+
+References:
     Nedić, Olshevsky, Shi. Achieving geometric convergence for distributed optimization over time-varying graphs. SIOPT 2017.
-    Xu, Zhu, Soh, Xie. Augmented distributed gradient methods. CDC 2015.  Di Lorenzo, Scutari. NEXT. IEEE TSIPN 2016.
+    Xu, Zhu, Soh, Xie. Augmented distributed gradient methods. CDC 2015.
+    Di Lorenzo, Scutari. NEXT. IEEE TSIPN 2016.
 """
 
 from __future__ import annotations
