@@ -1,28 +1,50 @@
 """All-reduce: one optimizer on the mean of the agents' gradients, as DistributedDataParallel computes it. The centralized baseline.
 
+Each agent computes a gradient at the common model x, on a batch of its own data. All agents then take the same
+optimizer step with the mean g. The edges of the graph are not used.
+
     g = C((1/N) Σ_i C(g_i(x)))                                        -> mean : C(g_i)    (1)
     one step of AdamW, or of SGD with momentum, on x with the gradient g                  (2)
 
-Each agent draws its batch from its own data. The edges of the graph are not used.
+With `delay`, (2) takes the g of the previous round, so that the mean travels while the next gradient is computed. The
+first round then takes no step, and the last mean is not applied. Weight decay skips a task's parameters that have no
+gradient in the current round.
 
-With `delay`, (2) takes the g of the previous round, so that the mean travels while the next gradient is computed. The first round
-makes no step, and the last mean is not applied. Weight decay skips a task's parameters that have no gradient in the current round.
+Args:
+    step_size: The step size η, which must be positive.
+    optimizer: "adamw", or "sgd" with the momentum `beta1`, which may be 0.
+    beta1, beta2, epsilon, weight_decay: AdamW's decay rates β₁ and β₂, its term ε in the denominator, and the weight
+        decay.
+    warm_up, cosine: The rounds of a linear warm-up of η, and of its cosine decay to a tenth. 0 turns either off.
+    compressor: The compressor C. It should be unbiased, because there is no error feedback.
+    compress_down: Whether to apply the outer C of (1).
+    delay: Whether to step with a gradient that is one round old. This may need a smaller step size or `beta1`. `join`
+        refuses it.
 
-`wire_bytes` counts two messages per agent and round, one to the mean and one back, as with a server. In a ring all-reduce an agent
-sends 2(N − 1)/N messages, so our count is N/(N − 1) times as large, headers aside. The same holds with compression, if the agents
-exchange slices all-to-all and gather their means. A ring that compresses again at every hop has a larger error than (1).
+State:
+    x (n, d): The common model, which is the same in every row.
+    m, s (n, d): The first moment, and the square root of the second moment.
 
-Symbols    x (n, d) common model, the same row for all agents;  m, s (n, d) first moment, root of the second;  N agents
-Parameters those of the optimizer, see `own_optimizer`.
-           compressor: C, unbiased, because there is no error feedback.  compress_down: false leaves out the outer C of (1).
-           delay: step with a gradient that is one round old. It may need a smaller step size or beta1. `join` refuses it.
-Per round  one gradient, one vector to the mean and one back.
-Converges  as its optimizer does with N times the batch. An unbiased C adds variance.
-           Rounding to the nearest level is biased and draws a warning.
-Reduces    uncompressed: AdamW or SGD on the mean loss, as PyTorch has them (tests/reductions).
-Differs    nothing without compression and delay. With compression, the mean is compressed as well, unless compress_down = false.
+Cost of a round:
+    An agent computes one gradient, sends one vector, and receives the mean. `wire_bytes` counts these two messages, as
+    with a server. In a ring all-reduce an agent sends 2(N − 1)/N messages, so our count is N/(N − 1) times as large,
+    apart from headers.
 
-References
+    The same holds with compression, if the agents exchange slices all-to-all and gather their means. A ring that
+    compresses again at every hop has a larger error than (1).
+
+Convergence:
+    The method converges as its optimizer does with N times the batch size. An unbiased compressor adds variance.
+    Rounding to the nearest level is biased, and causes a warning.
+
+Special cases:
+    Without compression, the method is PyTorch's AdamW or SGD on the mean loss. `tests/reductions` checks this.
+
+Differences from the paper:
+    Without compression and delay, there are none. With compression, the mean is compressed as well, unless
+    `compress_down = false`.
+
+References:
     Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019 (AdamW).
 """
 

@@ -1,32 +1,58 @@
 """DiLoCo: many local steps of AdamW from the common model, then a step of Nesterov's momentum along the mean displacement.
 
+Each agent trains a local model y_i for H steps with an inner optimizer, starting from the common model x. An outer
+optimizer treats the mean displacement Δ as a gradient, and updates x with the momentum b:
+
     y_i = x ;  H steps of the optimizer on y_i, whose moments stay with the agent         (1)
     Δ = C((1/N) Σ_i C(x − y_i))                                    -> mean : C(x − y_i)   (2)
     b ← μ b + Δ ;  x ← x − γ (Δ + μ b)                                                    (3)
 
-With `parts` = K or `delay`, it follows Streaming DiLoCo. Round k applies (2), (3) and the reset y_i = x only to part k mod K of the
-parameters, so each part is averaged every K H steps. With `delay` = D, the mean travels beside the next D steps, and the part is then reset
-to x plus those steps. With either key the agents' models are the y_i, which differ. A run evaluates and exports x, which every
-agent has.
+With `parts` or `delay`, the method follows Streaming DiLoCo. With K parts, round k applies (2), (3) and the reset
+y_i = x only to part k mod K of the parameters, so each part is averaged every K H steps. With a delay of D, the mean
+travels during the next D steps, and the part is then reset to x plus those steps. With either key, the agents' models
+are the y_i, which differ. A run evaluates and exports x, which every agent has.
 
-Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models;  m, s (n, d) moments of the inner optimizer;
-           b (n, d) outer momentum;  N agents
-Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1: H.  outer_step > 0: γ.  outer_momentum in [0, 1): μ.
-           compressor: C, unbiased; the paper has none.  compress_down: false leaves out the outer C of (2).
-           parts ≥ 1: K, at most one for every 256 parameters.  delay ≤ K H: D; true is 1. `join` refuses it.
-           evaluate: "common" for x, or "mean" for the mean of the y_i, which costs messages.
-Per round  H gradients, one vector of d/K entries to the mean and one back. See `all_reduce` for how these bytes are counted.
-Converges  to a point that is biased where data differ, with AdamW also for small η.
-           The default outer momentum can be too large for a run with few rounds.
-           With delay and K = H = 1, every gradient is taken before a reset, and plain SGD needs η below 1/L.
-Reduces    inner SGD without momentum, γ = 1, μ = 0: FedAvg. (3) is PyTorch's SGD with nesterov=True (tests/reductions).
-Differs    we saw neither the whole paper nor code of its authors; the recursion is that of public re-implementations.
-           The default H is 30, for short runs. The inner step size changes between rounds only. All agents have equal weights.
-           Of Streaming DiLoCo we saw a summary and the implementation in torchft. There a part is a set of layers, and a mean may
-           arrive τ steps late and be blended with the local model. Here a part is a range of parameters, and the
-           overlapped steps are kept in full.
+Args:
+    step_size, optimizer, beta1, beta2, epsilon, weight_decay, warm_up, cosine: The settings of the inner optimizer, as
+        in `all-reduce`.
+    local_steps: The number H of inner steps, at least 1.
+    outer_step: The outer step size γ, which must be positive.
+    outer_momentum: The outer momentum μ, in [0, 1).
+    compressor: The compressor C, which should be unbiased. The paper has none.
+    compress_down: Whether to apply the outer C of (2).
+    parts: The number K of parts, from 1 to one for every 256 parameters.
+    delay: The delay D, at most K H. `true` means 1. `join` refuses a delay.
+    evaluate: "common" evaluates x. "mean" evaluates the mean of the y_i, which costs messages.
 
-References
+State:
+    x (n, d): The common model, which is the same in every row. With `parts` or `delay`, this array has the y_i, and
+        `common` has x.
+    m, s (n, d): The first moment of the inner optimizer, and the square root of its second moment.
+    b (n, d): The outer momentum.
+
+Cost of a round:
+    An agent computes H gradients, sends one vector of d/K entries, and receives the mean. The bytes are counted as for
+    `all-reduce`.
+
+Convergence:
+    On heterogeneous data, DiLoCo converges to a biased point. With AdamW, the bias remains even for a small inner step
+    size η. The default outer momentum can be too large for a run with few rounds. With a delay and K = H = 1, every
+    gradient is taken before a reset, and plain SGD needs η < 1/L.
+
+Special cases:
+    With γ = 1, μ = 0 and inner SGD without momentum, DiLoCo is FedAvg. Step (3) is PyTorch's SGD with `nesterov=True`.
+    `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We saw neither the whole paper nor its authors' code, and took the recursion from public re-implementations. Our
+    default is H = 30, which suits short runs. The inner step size changes only between rounds, and all agents have
+    equal weights.
+
+    Of Streaming DiLoCo, we saw a summary and the implementation in torchft. There a part is a set of layers, and a mean
+    may arrive some steps late and be blended with the local model. Here a part is a range of parameters, and the
+    overlapped steps are kept in full.
+
+References:
     Douillard, Feng, Rusu, Chhaparia, Donchev, Kuncoro, Ranzato, Szlam, Shen. DiLoCo: distributed low-communication training of
     language models. 2023. arXiv 2311.08105.
     Douillard et al. Streaming DiLoCo with overlapping communication: towards a distributed free lunch. 2025. arXiv 2501.18512.

@@ -1,18 +1,39 @@
-"""EF-BV: gradients are compressed as differences from a reference. EF21 and DIANA are special cases.
+"""EF-BV is a framework for compressed gradients, of which EF21 and DIANA are special cases.
+
+Each agent compresses the difference between its gradient and a reference h_i. The server keeps the mean h of these
+references, and estimates the gradient from h and the messages. As the references approach the gradients, the
+compression error vanishes:
 
     d_i = C(g_i(x) − h_i)                                               -> mean : d_i     (1)
     x ← x − η (h + ν mean(d_i))                                                           (2)
     h_i ← h_i + λ d_i ;  h ← h + λ mean(d_i)                                              (3)
 
-Symbols    x (n, d) common model;  h_i (n, d) `own`, → ∇f_i(x*);  h `common`, the mean of all h_i
-Parameters step_size > 0: η.  reference_step in (0, 1]: λ.  message_weight in (0, 1]: ν.  "auto": from η and ω of C, see `tuned`.
-           compressor: C, contractive or unbiased. EF21: λ = ν = 1, contractive. DIANA: ν = 1, λ = 1/(1 + ω), unbiased.
-Per round  one gradient, one compressed vector to the mean and an uncompressed one back.
-Converges  linearly to the optimum with full or variance-reduced gradients.
-Reduces    identity: gradient descent (tests/reductions).
-Differs    h_i starts at 0 and not at ∇f_i(x⁰), which would be sent. There is no regularizer beside the loss. All agents take part.
+Args:
+    step_size: The step size η, which must be positive.
+    reference_step: The step size λ of the references, in (0, 1].
+    message_weight: The weight ν of the mean message, in (0, 1]. For "auto", `tuned` computes η, λ and ν from the
+        compressor's relative bias and variance.
+    compressor: The compressor C. It should be contractive for EF21, unbiased for DIANA, and either for EF-BV.
 
-References
+State:
+    x (n, d): The common model, which is the same in every row.
+    own (n, d): The references h_i, which converge to ∇f_i(x*).
+    common (n, d): Their mean h over all agents.
+
+Cost of a round:
+    An agent computes one gradient, sends one compressed vector to the server, and receives an uncompressed one.
+
+Convergence:
+    With full or variance-reduced gradients, the methods converge linearly to the optimum.
+
+Special cases:
+    Without compression, the methods are gradient descent. `tests/reductions` checks this.
+
+Differences from the paper:
+    The references start at 0, because the paper's start at the first gradients would have to be sent. There is no
+    regularizer beside the loss, and all agents take part in every round.
+
+References:
     Condat, Yi, Richtárik. EF-BV: a unified theory of error feedback and variance reduction mechanisms for biased and unbiased
     compression in distributed optimization. NeurIPS 2022. arXiv 2205.04180.
     Richtárik, Sokolov, Fatkhullin. EF21: a new, simpler, theoretically better, and practically faster error feedback. NeurIPS 2021.

@@ -1,22 +1,42 @@
-"""FedAvg and FedProx, which differ only in the penalty μ.
+"""FedAvg and FedProx differ only in the penalty μ.
+
+Each client of the round starts from the common model x, and takes τ gradient steps on its local model y_i. The penalty
+pulls y_i back toward x. The server then averages the local models with the weights w_i:
 
     y_i = x ;  y_i ← y_i − η (g_i(y_i) + μ (y_i − x))       τ times                       (1)
     x = Σ_i w_i C(y_i) / Σ_i w_i                                        -> mean : C(y_i)  (2)
 
-Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models
-Parameters local_steps ≥ 1: τ.  step_size > 0: η.  penalty ≥ 0: μ, 0 in FedAvg.  clients: the agents per round.
-           weights: w_i = 1 ("equal"), as in the F of all other methods, or the samples of the agent ("samples").
-           data.weighting = "samples" implies the latter, and leaves the gradients as they are. With sampled clients it
-           instead multiplies each y_i − x by m_i / m̄, because weights that are normalized in each round would be biased.
-           compressor: C.  sends "change": C(y_i − x) in place of C(y_i), and x moves by the mean.
-           cohort_rounds ≥ 1: the same clients take part in this many consecutive rounds, which a hub can average (see `cohorts`).
-Per round  τ gradients, one vector to the mean and one back.
-Converges  to a neighborhood of the optimum, O(η τ) where data differ.
-Reduces    τ = 1, all agents: gradient descent (tests/reductions).
-Differs    FedProx takes τ gradient steps on its local problem, and solves it to no given accuracy.
-           cohort_rounds > 1 is our variant, as a baseline for SPPM-AS: the papers draw new clients in every round.
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size η, which must be positive.
+    penalty: The penalty μ, at least 0. It is 0 in FedAvg.
+    clients: The number of clients in a round.
+    weights: With "equal", w_i = 1, as in the objective of all other methods. With "samples", w_i is the client's number
+        of samples. `data.weighting = "samples"` implies the latter, and leaves the gradients as they are. If clients
+        are sampled, it instead multiplies each y_i − x by the client's number of samples over the mean number, because
+        weights that are normalized in each round would be biased.
+    compressor: The compressor C.
+    sends: With "change", a client sends C(y_i − x) in place of C(y_i), and x moves by the mean of these messages.
+    cohort_rounds: The number of consecutive rounds in which the same clients take part, at least 1. A hub near the
+        clients can average these rounds in place of the server.
 
-References
+State:
+    x (n, d): The common model, which is the same in every row.
+
+Cost of a round:
+    A client computes τ gradients, sends one vector to the server, and receives one.
+
+Convergence:
+    The methods converge to a neighborhood of the optimum, of size O(η τ) on heterogeneous data.
+
+Special cases:
+    With τ = 1 and all clients, FedAvg is gradient descent. `tests/reductions` checks this.
+
+Differences from the paper:
+    FedProx takes τ gradient steps on its local problem, and does not solve it to a given accuracy. The papers draw new
+    clients in every round. A `cohort_rounds` above 1 is our variant, which serves as a baseline for SPPM-AS.
+
+References:
     McMahan, Moore, Ramage, Hampson, Agüera y Arcas. Communication-efficient learning of deep networks from decentralized
     data. AISTATS 2017. arXiv 1602.05629.
     Li, Sahu, Zaheer, Sanjabi, Talwalkar, Smith. Federated optimization in heterogeneous networks. MLSys 2020. arXiv 1812.06127.

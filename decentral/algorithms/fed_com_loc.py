@@ -1,23 +1,47 @@
 """FedComLoc: Scaffnew with compressed models, in three variants.
 
+As in Scaffnew, each client takes a random number K of steps from the common model x, which its control variate h_i
+corrects. The server averages the local models y_i. The variant "com" compresses the uplink, "global" the downlink, and
+"local" the model at which a gradient is taken:
+
     K ~ Geometric(p), the same for all                                                    (1)
     y_i = x ;  y_i ← y_i − η (g_i(y_i) − h_i)               K times; "local": g_i(C(y_i)) (2)
     ŷ_i = y_i                                               "com": ŷ_i = C(y_i)           (3)
     x = mean(ŷ_i)                                           "global": x = C(mean(ŷ_i))    (4)
     h_i ← h_i + (p/η) (x − ŷ_i)                             for those who take part       (5)
 
-Symbols    x (n, d) common model;  h (n, d) control variates, Σ_i h_i = 0 except in "global" without `whole_mean`
-Parameters as in Scaffnew.  compressor: C.  variant: "com" compresses the uplink, "global" the downlink, "local" the local model.
-           every_step: "com" compresses after each local step, as in the paper's pseudocode. Its text compresses only the message.
-           gossip: as in Scaffnew, with C(y_i) to the neighbors in place of y_i; not for "global".
-           whole_mean: "global" also sends the uncompressed mean, which replaces x in (5). x is still compressed, but no bytes are saved.
-Per round  1/p gradients on average, one vector to the mean and one back.
-Converges  to a neighborhood of the optimum: C acts on models. No theorem is known.
-Reduces    identity: Scaffnew, bit for bit (tests/reductions).
-Differs    a round ends with a communication, and its clients are drawn once for it. `gossip`, `fixed_steps` and `whole_mean`
-           are our variants.
+Args:
+    step_size, probability, clients, fixed_steps: The step size η, the probability p and the other settings of
+        `scaffnew`.
+    compressor: The compressor C.
+    variant: "com", "global" or "local".
+    every_step: Whether "com" compresses the model after each local step, as the paper's pseudocode does. The paper's
+        text compresses only the message.
+    gossip: Whether the agents average with their neighbors, as in `scaffnew`. They send ŷ_i in place of y_i. The
+        variant "global" does not allow it.
+    whole_mean: Whether "global" also sends the uncompressed mean, which replaces x in (5). The model x is still
+        compressed, but no bytes are saved.
 
-References
+State:
+    x (n, d): The common model, which is the same in every row.
+    h (n, d): The control variates. They sum to zero over all agents, except in the variant "global" without
+        `whole_mean`.
+
+Cost of a round:
+    A client computes 1/p gradients on average, sends one vector to the server, and receives one.
+
+Convergence:
+    FedComLoc converges only to a neighborhood of the optimum, because it compresses whole models. No convergence
+    theorem is known.
+
+Special cases:
+    Without compression, FedComLoc is Scaffnew, bit for bit. `tests/reductions` checks this.
+
+Differences from the paper:
+    Our round ends with a communication, and its clients are drawn once for the whole round. `gossip`, `fixed_steps` and
+    `whole_mean` are our variants.
+
+References:
     Yi, Meinhardt, Condat, Richtárik. FedComLoc: communication-efficient distributed training of sparse and quantized models.
     arXiv 2403.09904.
 """

@@ -1,28 +1,49 @@
 """FedP3: FedAvg for neural networks, in which a client sends only some layers, and receives the others pruned.
 
+Each client trains its own model x_i, and owns some of its layers. A layer is, for example, a convolution with its bias.
+The server averages each layer l over its owners. They receive the mean W_l, and the other clients a pruned copy:
+
     x_i ← x_i − η Q_i (g_i(Q_i x_i) + σ ξ_i)                            τ times                 (1)
     W_l = mean of x_i,l over those who own layer l                      -> mean : x_i,l         (2)
     x_i,l = W_l  where i owns l,  else P(W_l)                           <- P(W_l)               (3)
 
-P keeps the weights of largest magnitude of each tensor, and all biases. Q_i keeps the first units of each layer but the last, with their
-weights and biases. ξ_i ~ N(0, I) is drawn anew in each step.
+The pruning P keeps all biases, and the weights of largest magnitude in each tensor. The mask Q_i keeps the first units
+of each layer but the last, with their weights and biases. The noise ξ_i is standard normal, and is drawn in each step.
 
-Symbols    x (n, d) the models of the agents;  l: a layer, such as a convolution with its bias
-Parameters local_steps ≥ 1: τ.  step_size > 0: η.  keep in (0, 1]: the share of weights that P keeps.
-           owned: the number of consecutive layers that an agent owns, or 0 for all. Every agent owns the last layer.
-           own_head: the last layer is not sent, and each agent keeps its own.
-           width in (0, 1]: Q_i keeps a share of the units drawn from [width, 1], in each step; fixed_width: the share is `width`.
-           noise ≥ 0: σ.  clip ≥ 0: C, the norm to which g_i is clipped, or 0 for no clipping.
-Per round  τ gradients; the layers that an agent owns to the mean and back, and the others only back.
-Converges  to a neighborhood of the optimum.
-Private    with `clip` and `noise`, against an observer of the messages who does not know the run's seed, from which ξ is drawn.
-           Changing the samples of agent i moves g_i by at most 2C. So K rounds are (ε, δ)-locally differentially private with
-           ε = ρ + 2 √(ρ log 1/δ), ρ = 2 τ K (C/σ)² (Bun and Steinke).
-Reduces    all layers are owned, as in a network of at most `owned` + 1 layers: FedAvg, bit for bit (tests/reductions).
-           A loss that is not a neural network has one layer.
-Differs    the authors' code has `own_head`; by default the last layer is common as well. σ is given, and not computed from ε and δ.
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size η, which must be positive.
+    keep: The share of weights that P keeps, in (0, 1].
+    owned: The number of consecutive layers that a client owns, or 0 for all. Every client also owns the last layer.
+    own_head: Whether each client keeps its own last layer, and does not send it.
+    width: The smallest share of units that Q_i keeps, in (0, 1]. Each step draws a share between `width` and 1.
+    fixed_width: Whether that share is always `width`.
+    noise: The standard deviation σ of the noise, at least 0.
+    clip: The norm C to which g_i is clipped, or 0 for no clipping.
 
-References
+State:
+    x (n, d): The models of the local agents.
+
+Cost of a round:
+    A client computes τ gradients. It sends the layers that it owns, and receives all layers.
+
+Convergence:
+    FedP3 converges to a neighborhood of the optimum.
+
+Privacy:
+    With `clip` and `noise`, the method protects against an observer of the messages who does not know the run's seed,
+    from which ξ is drawn. Changing a client's samples moves g_i by at most 2C. So K rounds are (ε, δ)-locally
+    differentially private, with ε = ρ + 2 √(ρ log 1/δ) and ρ = 2 τ K (C/σ)² (Bun and Steinke).
+
+Special cases:
+    If every client owns all layers, FedP3 is FedAvg, bit for bit. `tests/reductions` checks this. It is the case for a
+    network with at most `owned` + 1 layers. A loss that is not a neural network counts as one layer.
+
+Differences from the paper:
+    The authors' code behaves like `own_head = true`, while our default shares the last layer too. You give σ, and it is
+    not computed from ε and δ.
+
+References:
     Yi, Gazagnadou, Richtárik, Lyu. FedP3: federated personalized and privacy-friendly network pruning under model heterogeneity.
     ICLR 2024. arXiv 2404.09816.
     Bun, Steinke. Concentrated differential privacy: simplifications, extensions, and lower bounds. TCC 2016. arXiv 1605.02065.

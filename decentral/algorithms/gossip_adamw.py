@@ -1,5 +1,9 @@
 """Gossip AdamW: each agent runs AdamW, and gossips its moments together with its parameters.
 
+Agents with their own second moments would scale their steps differently, which biases the model on heterogeneous data.
+So after K steps of AdamW, the agents apply the compressed gossip of CHOCO-SGD, (3) to (5), to the model x, the first
+moment m and the square root s of the second moment:
+
     m_i ← β₁ m_i + (1 − β₁) g_i(x_i) ;  s_i ← √(β₂ s_i² + (1 − β₂) g_i²)                   (1)
     x_i ← (1 − η λ) x_i − η m̂_i/(ŝ_i + ε)                       K times (1), (2)          (2)
     q^a_i = C(a_i − â_i)                      for a = x, m, s           -> N_i : q^a_i    (3)
@@ -7,24 +11,41 @@
     a_i ← a_i + γ Σ_j w_ij (â_j − â_i)                                                    (5)
     s_i ← max(s_i, half of s_i before (5)) ;  |m̂_i| ≤ 1.5 ŝ_i        E times (3) to (6)   (6)
 
-(3) to (5) are CHOCO-SGD's step, on three variables. With second moments of their own, the agents would scale their steps differently,
-which biases the model on heterogeneous data. (6) keeps a compression error in s from causing a large step. Without compression, AdamW
-satisfies it: |m̂| ≤ √((1 − β₁)/(1 − β₂)) ŝ, which is 1.42 ŝ for the defaults.
+In (2) and (6), m̂ and ŝ are the moments with Adam's bias correction. In (3) to (5), â is a reference of the variable a
+that the neighbors also hold.
 
-Symbols    x (n, d) iterate;  m, s (n, d) first moment, root of the second;  m̂, ŝ corrected for their bias, see `optimizers`;
-           xh, mh, sh (n + g, d) the estimates â of (3) to (5)
-Parameters step_size > 0: η.  local_steps ≥ 1: K.  mixing_step in (0, 1]: γ.  beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, λ.
-           exchanges ≥ 1: E.
-           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
-           compressor: C, contractive; one bit is enough (low-bit).
-Per round  K gradients; E messages of three compressed vectors to all neighbors. The first x is sent uncompressed.
-Converges  unknown. On data sorted by label, the agents stay far apart.
-Reduces    one agent: AdamW, as PyTorch has it (tests/reductions).
-Differs    the method is ours, so there is no paper to differ from.
+The limits (6) keep a compression error in s from causing a large step. Without compression, AdamW satisfies them:
+|m̂| ≤ √((1 − β₁)/(1 − β₂)) ŝ, which is 1.42 ŝ for the defaults.
 
-References
-    None is known for the method. Its relatives synchronize the moments over all workers, where it gossips them: Local Adam with
-    the parameters, and DES-LOC with a period of their own.
+Args:
+    step_size: The step size η, which must be positive.
+    local_steps: The number K of AdamW steps, at least 1.
+    exchanges: The number E of gossip steps, at least 1.
+    mixing_step: The mixing step size γ, in (0, 1].
+    beta1, beta2, epsilon, weight_decay: AdamW's β₁, β₂, ε and λ.
+    warm_up, cosine: The rounds of a linear warm-up of η, and of its cosine decay to a tenth. 0 turns either off.
+    compressor: The compressor C, which should be contractive. One bit per entry (`low-bit`) is enough.
+
+State:
+    x (n, d): The models of the local agents.
+    m, s (n, d): The first moment, and the square root of the second moment.
+    xh, mh, sh (n + g, d): The references of x, m and s, for the local agents and their neighbors.
+
+Cost of a round:
+    An agent computes K gradients, and sends E messages of three compressed vectors to all its neighbors. It sends its
+    first x uncompressed.
+
+Convergence:
+    We know no convergence result. On data sorted by label, the agents stay far apart.
+
+Special cases:
+    With one agent, the method is PyTorch's AdamW. `tests/reductions` checks this.
+
+Related work:
+    The method is ours, and we know no paper on it. Its relatives synchronize the moments over all workers instead of
+    gossiping them. Local Adam does so together with the parameters, and DES-LOC with a separate period.
+
+References:
     Cheng, Glasgow. Convergence of distributed adaptive optimization with local updates. ICLR 2025. arXiv 2409.13155 (Local Adam).
     Iacob et al. DES-LOC: desynced low communication adaptive optimizers for training foundation models. 2025. arXiv 2505.22549.
     Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019 (AdamW).

@@ -1,22 +1,47 @@
 """KTA: agents train separately, exchange predictions on public samples, and distill from neighbors with similar predictions.
 
+Each agent trains on its own data, and sends its outputs Z_i on the public samples. It averages the predicted
+probabilities P_j into a teacher Q_i, with more weight a_ij on agents that are accurate and similar to itself. It then
+trains its model to match this teacher:
+
     x_i ← x_i − η g_i(x_i)                                              τ times           (1)
     Z_i = outputs of x_i on the public samples                          -> N_i : C(Z_i)   (2)
     P_j = softmax(Z_j/T) ;  a_ij = w_ij cos(P_i, P_j)^β r_j^γ                             (3)
     Q_i = Σ_j a_ij P_j / Σ_j a_ij                                                         (4)
     x_i ← x_i − η λ ∇ T² KL(Q_i ‖ softmax(Z_i/T))                       σ times           (5)
 
-Symbols    x (n, d) the models of the agents, which are never sent;  Z, P, Q (n, samples · classes);  r_j the share of the public samples
-           that j classifies correctly;  w: the mixing matrix;  j in (3) and (4) is a neighbor or i itself
-Parameters local_steps ≥ 1: τ.  distill_steps ≥ 0: σ.  step_size > 0: η.  distill ≥ 0: λ.  temperature > 0: T.
-           likeness ≥ 0: β.  accuracy ≥ 0: γ.  compressor: C.
-Per round  τ gradients on own samples and σ on public ones; a compressed vector with an entry for each public sample and class.
-Converges  not to one model: each agent keeps its own.
-Reduces    λ = 0: training alone.  β = γ = 0 on a complete graph: the mean teacher of FedMD (tests/reductions).
-Differs    written from the abstract, which has no formula: (3) is ours. There is no server: the paper's "market" of an agent
-           consists of its neighbors.
+In (3) and (4), j runs over the neighbors and i itself, and r_j is the share of public samples that j classifies
+correctly. Z, P and Q have an entry for each public sample and class. KL is the Kullback-Leibler divergence.
 
-References
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    distill_steps: The number σ of distillation steps, at least 0.
+    step_size: The step size η, which must be positive.
+    distill: The weight λ of the distillation loss, at least 0.
+    temperature: The temperature T, which must be positive.
+    likeness: The exponent β of the cosine similarity, at least 0.
+    accuracy: The exponent γ of the accuracy, at least 0.
+    compressor: The compressor C.
+
+State:
+    x (n, d): The models of the local agents, which are never sent.
+
+Cost of a round:
+    An agent computes τ gradients on its own samples and σ on public ones. It sends its compressed outputs to all its
+    neighbors.
+
+Convergence:
+    The agents do not converge to one model. Each keeps its own.
+
+Special cases:
+    With λ = 0, each agent trains alone. With β = γ = 0 on the complete graph, the teacher is the mean prediction, as in
+    FedMD. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We wrote the method from the paper's abstract, which has no formula, so (3) is ours. There is no server: what the
+    paper calls an agent's market consists of its neighbors.
+
+References:
     Du. Prediction-space knowledge markets for communication-efficient federated learning on multimedia tasks. 2025. arXiv 2512.00841.
     Li, Wang. FedMD: heterogenous federated learning via model distillation. 2019. arXiv 1910.03581.
 """

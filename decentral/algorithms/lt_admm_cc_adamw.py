@@ -1,12 +1,15 @@
 """LT-ADMM-CC with AdamW: the correction of LT-ADMM-CC inside each agent's optimizer, for neural networks.
 
-In round k, each agent makes τ local steps on the whole model:
+In round k, each agent takes τ steps of AdamW on the whole model, with the moments m and v. It adds a dual variable λ_i
+and a penalty term p_i to its gradient:
 
     m_i ← β₁ m_i + (1 − β₁) g_i                                      m̂, v̂: corrected for their bias      (1)
     v_i ← β₂ v_i + (1 − β₂) (m̂_i + (g_i − m̂_i)/√N + λ_i + p_i)²                                          (2)
     x_i ← (1 − η·decay) x_i − η (m̂_i + λ_i + p_i)/(√v̂_i + ε)                                             (3)
 
-Then it exchanges part k mod K of the model. The other parts stay as they are:
+It then exchanges part k mod K of the model, and leaves the other parts as they are. It compresses the difference
+between its model and a replica x̂_i that its neighbors also hold. The disagreement of the replicas moves the model, and
+gives p_i and λ_i through a gain G_ij for each edge and entry:
 
     P_i = min(mean of √v̂_i, root of the running mean of g_i²)        for each block of 256 entries       (4)
     G_i = κ ρ P_i/(K T), or −0.9 max_j w_ij |G_j|                    -> N_i : the larger in magnitude    (5)
@@ -16,26 +19,31 @@ Then it exchanges part k mod K of the model. The other parts stay as they are:
     p_i = Σ_j w_ij G_ij (x̂_i − x̂_j) ;  λ_i ← λ_i + p_i                                                   (8)
     x_i ← x_i − γ Σ_j w_ij (x̂_i − x̂_j)                                                                   (9)
 
-The dual variable λ has the units of the gradient, and enters before Adam's division. The gain in (8) is the same at both ends of an edge,
-so Σ λ_i = 0. At a fixed point m̂_i + λ_i = 0 for all i, hence Σ g_i = 0 (without weight decay). (2) gives v about the noise of the averaged
-gradient, so that its steps are about as long as all-reduce's. Adam's division bounds the pull of p, so (9) is needed to keep agents with
-different data together.
+The dual variable has the units of a gradient, and enters before Adam's division. The gain in (8) is the same at both
+ends of an edge, so Σ λ_i = 0. At a fixed point, m̂_i + λ_i = 0 for all i, and hence Σ g_i = 0 without weight decay.
+With (2), v sees about as much noise as in the averaged gradient, so the steps are about as long as those of all-reduce.
+Adam's division bounds the pull of p, so (9) is needed to keep agents with different data together.
 
-T is τ η, but falls by at most 5 % in K rounds, because the models need some exchanges to come closer when η decays.
-A gain must match Adam's divisor. The second term of (4) prevents λ from raising its own gain. The second term of (5) relays a gain through
-agents that have no gradient for a block, as for the embedding of a word that they never see. Its sign marks it as relayed, so that an
-edge between two such agents is weaker than their edges toward the source. Their compression noise would otherwise drown its pull.
+A gain must match Adam's divisor, which P estimates. The second term of (4) prevents λ from raising its own gain. T is τ
+η, but falls by at most 5 % in K rounds, because the models need some exchanges to come closer when η decays.
 
-The exponents (6) adapt the gain to each entry, because gradients may differ by orders of magnitude within a block. They take turns, so
-each is renewed in every 32nd exchange of its part. The first exchange gives all entries of a block their mean exponent. An entry with
-v = 0 has the exponent 0.
+The second term of (5) relays a gain through agents that have no gradient for a block, such as the embedding of a word
+that they never see. Its negative sign marks it as relayed, so that an edge between two such agents is weaker than their
+edges toward the source. Their compression noise would otherwise drown the source's pull.
 
-(9) feeds the compression error back into the next message. With `eden`, whose variance is ω, and γ > 1/2, (7) therefore adds only
-q_j/(1 + ω) to the replicas. With uniform weights, η in (3) is divided by the agent's mass, and w_ij in (8) is multiplied by it.
-With SGD, g includes decay·x, m̂ = m, √v̂ + ε and P are 1 − β₁, and G_ij = min(G_i, G_j), without a relay.
+The exponents e in (6) adapt the gain to each entry, because gradients may differ by orders of magnitude within a block.
+The entries take turns, so each exponent is renewed in every 32nd exchange of its part. The first exchange gives all
+entries of a block their mean exponent. An entry with v = 0 has the exponent 0.
 
-With exchange = "mean", the graph is complete, and all agents share one replica c, the common model. There is no p and no relay.
-Each agent computes (11) and (12) for one range of the part, and only that agent keeps this range of r. (7) to (9) become:
+Step (9) feeds the compression error back into the next message. With the compressor `eden` and γ > 1/2, (7) therefore
+adds only q_j/(1 + ω) to the replicas. With uniform mixing weights, η in (3) is divided by the agent's mass, and w_ij in
+(8) is multiplied by it. With SGD, g includes the weight decay, m̂ = m, and both √v̂ + ε and P are replaced by 1 − β₁.
+The gain is then G_ij = min(G_i, G_j), without a relay.
+
+With `exchange = "mean"`, the graph is complete, and all agents share one replica c, the common model. There is no p and
+no relay. The mean message is compressed again, with the residual r as error feedback, and c moves with the outer
+momentum u. Each agent computes (11) and (12) for one range of the part, and only that agent keeps this range of r.
+Equations (7) to (9) become:
 
     q_i = C(x_i − c)                                                 -> mean : q_i, G_i, e_i             (10)
     G = (mean of the G_i) · 2^⌈mean of the e_i⌉ ;  q̄ = mean of the q_i                                   (11)
@@ -43,34 +51,61 @@ Each agent computes (11) and (12) for one range of the part, and only that agent
     λ_i ← λ_i + G (q_i − q)                                                                              (13)
     u ← μ u + q ;  x_i ← x_i − q_i + q + μ u ;  c ← c + q + μ u                                          (14)
 
-What C drops stays in x_i and in r. r equals the mean of the λ_i, so feeding it back keeps their sum near 0, also while G changes.
-Each entry of r/G is limited to the root mean square of the q_i. With `eden`, C includes the factor 1/(1 + ω).
-A run evaluates c. Its final model is c + C(mean of the C(x_i − c)), without that factor, because c lacks the last steps.
+What C drops stays in x_i and in r. The residual r equals the mean of the λ_i, so feeding it back keeps their sum near
+0, also while G changes. Each entry of r/G is limited to the root mean square of the q_i. With `eden`, C includes the
+factor 1/(1 + ω). A run evaluates c. Because c lacks the last steps, the final model is c + C(mean of the C(x_i − c)),
+without that factor.
 
-Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) p;  raw (n, blocks) running mean of g²;
-           roots (n, blocks) mean of √v̂;  xh (n + g, d) replicas x̂, which start at the agents' starting points;
-           gains (n + g, blocks) G;  exponents (n + g, d/8) e, in four bits each;  divisor (n, 1) T;  N agents;
-           common (n, d) c;  momentum (n, d) u;  residual (n, d/N) r
-Parameters step_size > 0: η.  local_steps ≥ 1: τ.  parts ≥ 1: K, at most the number of blocks.
-           optimizer: "adamw", or "sgd" with momentum beta1, which may be 0.  beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, decay.
-           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
-           exchange: "neighbors" or "mean".  outer_momentum in [0, 1): μ, for "mean", which has no ρ and γ.
-           delay ≤ K τ: apply (8) and (9), or (13) and (14), after D more gradients, so that the exchange runs beside them. true is 1.
-           dual_step > 0: κ; "auto" is 0.25, divided by ⌈D/τ⌉ with a delay.
-           penalty > 0: ρ; "auto" is 1, or with SGD or block gains up to 4/3.
-           mixing_step ≥ 0: γ; "auto" stays within the stability bound. 0 mixes only on the edges whose gain is 0, with γ = 1.
-           gains: "entry", or "block", which has G_ij = min(G_i, G_j) and no relay.
-           compressor: C, `eden` or a quantizer that does not clip, with about 4 bits or more.
-Per round  τ gradients; one part to all neighbors. An entry takes 4.375 bits by default and 2.375 with `eden:2`, with scales, G and e.
-           With "mean", an agent sends 2 (N − 1)/N parts in all.
-           Starting points that differ are first exchanged uncompressed.
-Converges  unknown: there is no proof. Stability needs (2γ + 3κρ) ℓ < 4 for the largest eigenvalue ℓ of I − W.
-           It is tested against all-reduce on nine kinds of model (tests/tasks/test_follows_all_reduce.py).
-Reduces    one agent: AdamW or SGD, as PyTorch has them (tests/reductions).
-Differs    the method is ours. (8) is the correction of `lt-admm-cc`, form E, with relaxation 1/2, with x̂_i in place of x_i, and with
-           the gains as penalties.
+Args:
+    step_size: The step size η, which must be positive.
+    local_steps: The number τ of local steps, at least 1.
+    parts: The number K of parts, from 1 to the number of blocks.
+    optimizer: "adamw", or "sgd" with the momentum `beta1`, which may be 0.
+    beta1, beta2, epsilon, weight_decay: AdamW's β₁, β₂ and ε, and the factor called decay in (3).
+    warm_up, cosine: The rounds of a linear warm-up of η, and of its cosine decay to a tenth. 0 turns either off.
+    exchange: "neighbors" or "mean". The latter has no ρ and γ.
+    outer_momentum: The outer momentum μ of "mean", in [0, 1).
+    delay: The number D of further gradients, at most K τ, after which (8) and (9), or (13) and (14), apply. The
+        exchange overlaps with these gradients. `true` means 1.
+    dual_step: The gain κ > 0 of the dual variable. "auto" is 0.25, divided by ⌈D/τ⌉ if there is a delay.
+    penalty: The penalty ρ > 0. "auto" is 1, or up to 4/3 with SGD or block gains.
+    mixing_step: The mixing step size γ, at least 0. "auto" stays within the stability bound. With 0, only the edges
+        whose gain is 0 mix, and they use γ = 1.
+    gains: "entry" gives the gains above. "block" gives G_ij = min(G_i, G_j), without a relay.
+    compressor: The compressor C. It should be `eden`, or a quantizer that does not clip, with about 4 bits or more.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    m, v (n, d): The first and second moments.
+    raw, roots (n, blocks): The running mean of g² and the mean of √v̂, in each block.
+    divisor (n, 1): The divisor T.
+    dual (n, d): The dual variables λ_i.
+    b (n, d): The penalty terms p_i.
+    xh (n + g, d): The replicas x̂, for the local agents and their neighbors.
+    gains (n + g, blocks): The gains G of the same agents.
+    exponents (n + g, d/8): Their exponents e, in four bits each.
+    common, momentum (n, d): The common model c and the outer momentum u of "mean".
+    residual (n, d/N): Each agent's range of the residual r of "mean".
+
+Initialization:
+    The replicas start at the agents' starting points. If these differ, they are first exchanged uncompressed.
+
+Cost of a round:
+    An agent computes τ gradients, and sends one part to all its neighbors. With "mean", it sends 2 (N − 1)/N parts in
+    all. An entry takes 4.375 bits by default and 2.375 with `eden:2`, including the scales, G and e.
+
+Convergence:
+    There is no proof of convergence. Stability needs (2γ + 3κρ) ℓ < 4, where ℓ is the largest eigenvalue of I − W.
+    `tests/tasks/test_follows_all_reduce.py` compares the method with all-reduce on nine kinds of model.
+
+Special cases:
+    With one agent, the method is PyTorch's AdamW or SGD. `tests/reductions` checks this.
+
+Related work:
+    The method is ours. Equation (8) is the correction of `lt-admm-cc` in form E with the relaxation 1/2. It has x̂_i in
+    place of x_i, and the gains as penalties.
+
+References:
     Ren, Bastianello, Johansson, Parisini. 2025. arXiv 2508.15509 (LT-ADMM-CC).
     Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019 (AdamW).
     Douillard et al. Streaming DiLoCo. 2025. arXiv 2501.18512 (parts, for a global mean).
@@ -218,7 +253,7 @@ class WithReplicas(InnerDual):
 
 @dataclass
 class GossipState:
-    """What the gossip remembers, as listed under Symbols."""
+    """What the gossip remembers, as the module lists it under "State"."""
 
     xh: Known
     b: Agents

@@ -1,23 +1,47 @@
 """NoLoCo: DiLoCo without all-reduce. After many local steps agents meet in random pairs, and move towards the pair's mean with momentum.
 
+Each agent trains fast weights y_i for H steps with an inner optimizer, starting from its slow weights x_i. It averages
+the result with its neighbors, and moves x_i toward this average ȳ_i with the momentum δ_i:
+
     y_i = x_i ;  H steps of the optimizer on y_i, whose moments stay with the agent       (1)
     ȳ_i = Σ_j w_ij y_j                                                 -> N_i : y_i       (2)
     δ_i ← μ δ_i + γ (ȳ_i − x_i) ;  x_i ← x_i + δ_i                                        (3)
 
-The published method is this on graph.topology = "matchings", where ȳ_i is the mean of a pair that is drawn anew in each round.
-The momentum includes the mixing, unlike `outer_momentum` of the estimator "adamw".
+The published method uses `graph.topology = "matchings"`, where ȳ_i is the mean of a pair that is drawn in each round.
+The momentum includes the mixing, unlike the `outer_momentum` of the estimator "adamw".
 
-Symbols    x (n, d) slow weights;  y (n, d) fast weights;  m, s (n, d) moments of the inner optimizer;  delta (n, d) δ
-Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1: H.  outer_step > 0: γ.  outer_momentum in [0, 1): μ.
-           The defaults of H, γ and μ are those of the authors' configuration for 100 M parameters.
-Per round  H gradients, one vector to each neighbor.
-Converges  to a point that is biased where data differ, with AdamW also for small η.
-Reduces    the complete graph and μ = 0: DiLoCo with μ = 0. Mixing leaves the mean of the agents alone (tests/reductions).
-Differs    it follows the authors' code (gensyn-ai/noloco), which sends x_i and y_i − x_i separately; (3) needs only their sum, so we send
-           half the bytes. The code has Adam, which is weight_decay = 0 and beta2 = 0.999. Any other graph than "matchings" is our
-           extension. The inner step size changes between rounds only. There are no pipeline stages, and so no routing between them.
+Args:
+    step_size, optimizer, beta1, beta2, epsilon, weight_decay, warm_up, cosine: The settings of the inner optimizer, as
+        in `all-reduce`.
+    local_steps: The number H of inner steps, at least 1.
+    outer_step: The outer step size γ, which must be positive.
+    outer_momentum: The outer momentum μ, in [0, 1). The defaults of H, γ and μ are those of the authors' configuration
+        for 100 million parameters.
 
-References
+State:
+    x (n, d): The slow weights of the local agents.
+    m, s (n, d): The first moment of the inner optimizer, and the square root of its second moment.
+    delta (n, d): The outer momenta δ_i.
+
+Cost of a round:
+    An agent computes H gradients, and sends one vector to each neighbor.
+
+Convergence:
+    On heterogeneous data, NoLoCo converges to a biased point. With AdamW, the bias remains even for a small inner step
+    size.
+
+Special cases:
+    On the complete graph and with μ = 0, NoLoCo is DiLoCo with μ = 0. The mixing does not change the mean of the
+    agents. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We follow the authors' code (gensyn-ai/noloco). It sends x_i and y_i − x_i separately, but (3) needs only their sum,
+    so we send half the bytes. It uses Adam, which is `weight_decay = 0` and `beta2 = 0.999` here.
+
+    Any graph other than "matchings" is our extension. The inner step size changes only between rounds. We have no
+    pipeline stages, and so no routing between them.
+
+References:
     Kolehmainen, Blagoev, Donaghy, Ersoy, Nies. NoLoCo: no-all-reduce low communication training method for large models. 2025.
     arXiv 2506.10911.
 """

@@ -3,9 +3,7 @@
     AdamW:  see `estimators.optimizers`
     SGD:    m ← β₁ m + g + λ x ;  x ← x − η m
 
-Parameters step_size > 0: η.  optimizer: "adamw", or "sgd" with momentum beta1, which may be 0.
-           beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, λ.
-           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
+`all_reduce` describes the keys. Here λ is `weight_decay`.
 """
 
 from __future__ import annotations

@@ -1,11 +1,16 @@
 """Pairs: AdamW or SGD with a dual variable inside, and one partner per round, which receives only the low bits of the parameters.
 
+Each agent takes K steps of AdamW, with the moments m and v, and adds a dual variable λ_i to its gradient. P estimates
+Adam's divisor. These are the steps of `primal-dual`, also with SGD:
+
     m_i ← β₁ m_i + (1 − β₁) g_i                                  m̂, v̂: corrected for their bias           (1)
     H_i = m̂_i + (g_i − m̂_i)/√N + λ_i ;   v_i ← β₂ v_i + (1 − β₂) H_i²                                     (2)
     x_i ← (1 − η·decay) x_i − η (m̂_i + λ_i)/(√v̂_i + ε)           K times (1) to (3)                       (3)
     P_i = min(mean of √v̂_i, root of the running mean of g_i²)    one number per block of 256 entries      (4)
 
-Then agent i and its partner j of this round do the following in each block:
+Agent i and its partner j then round their models to integers a on a common grid with the spacing Δ. Partners differ
+only in the low bits of these integers, so they send only those, and no agent keeps a replica of another. In each block,
+the difference d updates the model, and the dual variable with the gain G:
 
     Δ_i = 1.5 r/7 ;  G_i = κ P_i/(T c)                           -> j : Δ_i, G_i
     a_i = floor(x_i/Δ + u) ,  Δ = max(Δ_i, Δ_j)                  -> j : a_i mod 16, a checksum of a_i     (5)
@@ -15,46 +20,62 @@ Then agent i and its partner j of this round do the following in each block:
     x_i ← x_i − w d                                                                                       (9)
     λ_i ← λ_i + min(G_i, G_j) d                                                                           (10)
 
-(1) to (4) are those of `primal_dual`, also with SGD. So is T, the sum of the K step sizes of the round. c is the
-number of rounds that an agent takes to meet its neighbors, or more where that is unstable (`Pairing.cycle`). u is uniform in [0, 1), and
-the same at both ends. `kernels.pairs` has the limits of Δ, and its value in the first exchange.
+The range r follows the largest recent difference in the block, and sets the spacing. `kernels.pairs` has the limits of
+Δ, and its value in the first exchange. The dither u is uniform in [0, 1), and the same at both ends. T is the sum of
+the round's K step sizes, as in `primal-dual`. The divisor c is the number of rounds that an agent takes to meet its
+neighbors, or more where that would be unstable (see `Pairing.cycle`).
 
-Partners differ only in the low bits of their parameters, so only those are sent, and no agent keeps a replica of another. d is an
-unbiased rounding of x_i − x_j, and the partner computes exactly −d. So (9) keeps the mean of x and (10) keeps Σ λ_i = 0, whichever
-exchanges take place. An agent without a partner skips (5) to (10).
+The difference d is an unbiased rounding of x_i − x_j, and the partner computes exactly −d. So (9) preserves the mean of
+x, and (10) preserves Σ λ_i = 0, whichever exchanges take place. An agent without a partner skips (5) to (10).
 
-The partners come from `graph.pairing.Pairing`: the edges of the graph are split into matchings, which are used in turn. The weights of
-the graph are not used. The matchings of a static graph depend on how its agents are numbered. The method is made for the topology
-"one-peer".
+To find the partners, `graph.pairing.Pairing` splits the edges of the graph into matchings, which take turns. The
+matchings of a static graph depend on how its agents are numbered. The graph's weights are not used. The method is
+designed for the topology "one-peer".
 
-An exchange has up to four dependent messages. With `delay`, the second and largest overlaps, except in recorded rounds. On a GPU, each
-round waits for the device to learn which blocks need a repair.
+Args:
+    step_size, local_steps, optimizer, beta1, beta2, epsilon, weight_decay, warm_up, cosine: The settings of the
+        optimizer, as in `primal-dual`.
+    dual_step: The gain κ > 0 of the dual variable. "auto" is 0.5, or 0.125 with `delay`.
+    mixing_step: The mixing step size w, in (0, 1). "auto" is 0.55, or 0.5 with `delay`.
+    delay: Whether to apply (8) to (10) after the next gradient, so that the residues travel during its computation.
 
-Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  raw (n, blocks) running mean of g²;
-           reaches (n, matchings · blocks) r, for each matching;  last: the last exchange;  N agents
-Parameters step_size, local_steps, optimizer, beta1, beta2, epsilon, weight_decay, warm_up, cosine: as in `primal_dual`.
-           dual_step > 0: κ. "auto" is 0.5, and 0.125 with delay.
-           mixing_step in (0, 1): w. "auto" is 0.55, and 0.5 with delay.
-           delay: apply (8) to (10) after the next gradient has been computed, so that the residues travel beside it.
-Per round  K gradients; two messages to one partner, with 136 bytes per block in all (4.25 bits per entry). A repair adds 256 bytes
-           for its block, and a second repair 1024.
-Converges  unknown: there is no proof. Measured on neural networks (results/own-loop).
-           With delay, the agents stay far apart on data sorted by label.
-           Weights that have a gradient at only some agents, such as embeddings, learn slowly: use `lt-admm-cc-inner` for them.
-Reduces    one agent: AdamW or SGD, as PyTorch has them (tests/reductions).
-Differs    the method is ours, so there is no paper to differ from.
+State:
+    x (n, d): The models of the local agents.
+    m, v (n, d): The first and second moments.
+    raw (n, blocks): The running mean of g² in each block.
+    dual (n, d): The dual variables λ_i.
+    reaches (n, matchings · blocks): The ranges r, for each matching.
+    last: The result of the last exchange.
 
-References
+Cost of a round:
+    An agent computes K gradients, and sends two messages to one partner. Together they have 136 bytes per block, or
+    4.25 bits per entry. The first repair in (7) adds 256 bytes for its block, and the second 1024.
+
+    An exchange thus has up to four messages, each of which waits for the one before. With `delay`, the second and
+    largest overlaps with the gradient, except in recorded rounds. On a GPU, each round waits for the device to learn
+    which blocks need a repair.
+
+Convergence:
+    There is no proof of convergence. `results/own-loop` has measurements on neural networks. With `delay`, the agents
+    stay far apart on data sorted by label. Weights that have a gradient at only some agents, such as embeddings, learn
+    slowly. Use `lt-admm-cc-inner` for them.
+
+Special cases:
+    With one agent, the method is PyTorch's AdamW or SGD. `tests/reductions` checks this.
+
+Related work:
+    The method is ours, and we know no paper on it. Moniqua sends residues in place of keeping replicas. SwarmSGD has
+    quantized exchanges in random pairs. FSPDA has one dual variable for each agent, on random edges. MATCHA treats a
+    graph as a set of matchings. We read a third party's description of FSPDA's updates, and the abstracts of the
+    others.
+
+References:
     Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019 (AdamW).
-    No paper is known for the method. The following are relatives. We read the abstracts of all but FSPDA,
-    and a description of its updates by a third party.
-    Lu, De Sa. Moniqua: modulo quantized communication in decentralized SGD. ICML 2020 (residues in place of replicas).
-    Nadiradze, Sabour, Davies, Li, Alistarh. Asynchronous decentralized SGD with quantized and local updates. NeurIPS 2021 (SwarmSGD:
-    quantized exchanges in random pairs).
-    Yau, Liu, Wai. A stochastic approximation approach for efficient decentralized optimization on random networks. arXiv 2410.18774
-    (FSPDA: one dual variable for each agent, on random edges).
-    Wang, Sahu, Yang, Joshi, Kar. MATCHA: speeding up decentralized SGD via matching decomposition sampling. arXiv 1905.09435 (a graph
-    as a set of matchings).
+    Lu, De Sa. Moniqua: modulo quantized communication in decentralized SGD. ICML 2020.
+    Nadiradze, Sabour, Davies, Li, Alistarh. Asynchronous decentralized SGD with quantized and local updates. NeurIPS 2021 (SwarmSGD).
+    Yau, Liu, Wai. A stochastic approximation approach for efficient decentralized optimization on random networks.
+    arXiv 2410.18774 (FSPDA).
+    Wang, Sahu, Yang, Joshi, Kar. MATCHA: speeding up decentralized SGD via matching decomposition sampling. arXiv 1905.09435.
 """
 
 from __future__ import annotations

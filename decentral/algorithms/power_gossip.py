@@ -1,27 +1,49 @@
 """PowerGossip: D-PSGD that mixes each weight matrix along one direction per edge, which power iteration finds. It needs no replicas.
 
-For each edge and weight matrix X, both ends know unit vectors p and q:
+For each weight matrix X, both ends of an edge hold the same unit vectors p and q. They exchange only the products of
+their matrices with q. This is enough to mix a rank-one approximation of their difference, and to improve p by a step of
+power iteration:
 
     a_ij = X_i q_ij                                                    -> j : a_ij        (1)
     X_i ← X_i + γ Σ_j w_ij (a_ji − a_ij) q_ijᵀ                                            (2)
     p_ij = ±(a_ji − a_ij)/‖a_ji − a_ij‖         + where i < j, so that p_ij = p_ji        (3)
     x_i ← x_i − η g_i                           after E times (1) to (3)                  (4)
 
-The next iteration does the same with Xᵀ, and with p and q swapped. g_i is taken before (1). A tensor is a matrix with its first
-dimension as rows. Vectors, such as biases, are sent whole and mixed once per round. A loss that is not a neural network has a single
-vector, so nothing is compressed.
+The next iteration does the same with Xᵀ, and with p and q swapped. The gradient g_i is taken before (1).
 
-Symbols    x (n, d) iterate;  p, q (m, Σ rows), (m, Σ columns) the unit vectors of all matrices, or None;  sign (m, 1) that of (3)
-Parameters step_size > 0: η; 1 with the estimators "momentum" and "adamw", which are the local optimizer.  mixing_step > 0: γ.
-           iterations ≥ 1: E.
-Per round  one gradient; E messages along each arc, with one number per row, or per column, of each matrix.
-Converges  to a neighborhood of the optimum, as D-PSGD.
-Reduces    no matrices: D-PSGD. Mixing leaves the mean of the agents alone, and brings them to consensus (tests/reductions).
-Differs    it follows the authors' code (epfml/powergossip) at rank 1. All edges start from the same random vectors, which is an option
-           there. The first iteration is not skipped, because starting points may differ. Where a_ji = a_ij, p keeps its value.
-           γ also applies to vectors. The authors train with Nesterov's momentum; the estimator "momentum" is the heavy ball.
+A tensor counts as a matrix whose rows are its first dimension. Vectors, such as biases, are sent whole and mixed once
+per round. A loss that is not a neural network has a single vector, so nothing is compressed.
 
-References
+Args:
+    step_size: The step size η > 0. It is 1 with the estimators "momentum" and "adamw", which act as the local
+        optimizer.
+    mixing_step: The mixing step size γ, which must be positive.
+    iterations: The number E of power iterations, at least 1.
+
+State:
+    x (n, d): The models of the local agents.
+    p, q (m, total rows or columns): The unit vectors of all matrices, for each arc. They are None if the model has no
+        matrix.
+    sign (m, 1): The sign in (3), for each arc.
+
+Cost of a round:
+    An agent computes one gradient, and sends E messages along each arc. A message has one number for each row, or for
+    each column, of each matrix.
+
+Convergence:
+    Like D-PSGD, PowerGossip converges to a neighborhood of the optimum.
+
+Special cases:
+    Without matrices, PowerGossip is D-PSGD. The mixing brings the agents to consensus, and does not change their mean.
+    `tests/reductions` checks these properties.
+
+Differences from the paper:
+    We follow the authors' code (epfml/powergossip) at rank 1. All edges start from the same random vectors, which is an
+    option there. We do not skip the first iteration, because the starting points may differ. If a_ji = a_ij, p keeps
+    its value. The step size γ also applies to vectors. The authors train with Nesterov's momentum, while the estimator
+    "momentum" is heavy-ball momentum.
+
+References:
     Vogels, Karimireddy, Jaggi. PowerGossip: practical low-rank communication compression in decentralized deep learning.
     NeurIPS 2020. arXiv 2008.01425.
 """

@@ -1,5 +1,9 @@
 """Primal-dual: AdamW or SGD with a dual variable inside, and quantized heavy-ball gossip with all neighbors.
 
+Each agent takes K steps of AdamW, with the moments m and v, and adds a dual variable λ_i to its gradient. It then
+compresses the difference between its model and a replica x̂_i that its neighbors also hold. The disagreement of the
+replicas updates the dual variable with the gains G, and the model by heavy-ball gossip with the momentum b:
+
     m_i ← β₁ m_i + (1 − β₁) g_i                                  m̂, v̂: corrected for their bias           (1)
     H_i = m̂_i + (g_i − m̂_i)/√N + λ_i ;   v_i ← β₂ v_i + (1 − β₂) H_i²                                     (2)
     x_i ← (1 − η·decay) x_i − η (m̂_i + λ_i)/(√v̂_i + ε)           K times (1) to (3)                       (3)
@@ -8,36 +12,61 @@
     λ_i ← λ_i + Σ_j w_ij min(G_i, G_j) (x̂_i − x̂_j)                                                        (6)
     b_i ← μ b_i + Σ_j w_ij (x̂_i − x̂_j) ;  x_i ← x_i − b_i                                                 (7)
 
-T is the sum of the K step sizes of the round, but falls by at most 5 % per round. G = 0 where the step size is 0.
-With SGD, g includes decay·x, m̂ = m, and √v̂ + ε and P are 1 − β₁.
+The dual variable has the units of a gradient, and enters before Adam's division. The gain in (6) is the same at both
+ends of an edge, so Σ λ_i = 0 whatever the agents' second moments are. At a fixed point, m̂_i + λ_i = 0 for all i, and
+hence Σ g_i = 0 without weight decay.
 
-The dual variable has the units of the gradient and enters before Adam's division. The gain in (6) is symmetric across an edge, so
-Σ λ_i = 0 whatever the agents' second moments are. At a fixed point m̂_i + λ_i = 0 for all i, hence Σ g_i = 0 (without weight decay).
-(2) gives v about the noise of the averaged gradient, so that the learning rate of all-reduce can be kept. The second term of (4) prevents λ
-from raising its own gain. (7) is heavy-ball gossip.
+With (2), v sees about as much noise as in the averaged gradient, so the learning rate of all-reduce can be kept. P
+estimates Adam's divisor, and the second term of (4) prevents λ from raising its own gain. T is the sum of the round's K
+step sizes, but falls by at most 5 % per round. Where the step size is 0, G is 0.
 
-Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) momentum of the gossip;  raw (n, blocks) running mean of g²;
-           xh (n + g, d) replicas x̂, which start at the agents' starting points;  gains (n + g, blocks) G;  N agents
-Parameters step_size > 0: η.  local_steps ≥ 1: K.  optimizer: "adamw", or "sgd" with momentum beta1, which may be 0.
-           beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, decay.  dual_step > 0: κ, the gain of the dual variable.
-           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
-           mixing_momentum in [0, 1): μ. "auto" is ((√χ − 1)/(√χ + 1))², where χ is the ratio of the largest to the smallest nonzero
-           eigenvalue of I − W.
-           delay: apply (6) and (7) after the next gradient has been computed, so that the exchange runs beside it.
-           compressor: C, a quantizer that does not clip, with about 4 bits or more (`suits`). The default
-           sends 4.25 bits per entry, including its scales and G.
-Per round  K gradients; one message to all neighbors. Starting points that differ are first exchanged uncompressed.
-Converges  unknown: there is no proof. Measured on neural networks (results/own-loop).
-           On data sorted by label, it is more accurate on the exponential graph than on a ring.
-           Weights that have a gradient at only some agents, such as embeddings, learn slowly: use `lt-admm-cc-inner` for them.
-Reduces    one agent: AdamW or SGD, as PyTorch has them (tests/reductions).
-Differs    the method is ours, so there is no paper to differ from.
+With SGD, g includes the weight decay, m̂ = m, and both √v̂ + ε and P are replaced by 1 − β₁.
 
-References
-    Yau, Liu, Wai. A stochastic approximation approach for efficient decentralized optimization on random networks. arXiv 2410.18774
-    (FSPDA, a close relative, which also has one dual variable for each agent).
+Args:
+    step_size: The step size η, which must be positive.
+    local_steps: The number K of optimizer steps, at least 1.
+    optimizer: "adamw", or "sgd" with the momentum `beta1`, which may be 0.
+    beta1, beta2, epsilon, weight_decay: AdamW's β₁, β₂ and ε, and the factor called decay in (3).
+    warm_up, cosine: The rounds of a linear warm-up of η, and of its cosine decay to a tenth. 0 turns either off.
+    dual_step: The gain κ of the dual variable, which must be positive.
+    mixing_momentum: The momentum μ of the gossip, in [0, 1). "auto" is ((√χ − 1)/(√χ + 1))², where χ is the ratio of
+        the largest to the smallest nonzero eigenvalue of I − W.
+    delay: Whether to apply (6) and (7) after the next gradient, so that the exchange overlaps with its computation.
+    compressor: The compressor C. It should be a quantizer that does not clip, with about 4 bits or more (see
+        `replicas.suits`). The default sends 4.25 bits per entry, including its scales and G.
+
+State:
+    x (n, d): The models of the local agents.
+    m, v (n, d): The first and second moments.
+    raw (n, blocks): The running mean of g² in each block.
+    dual (n, d): The dual variables λ_i.
+    b (n, d): The momenta of the gossip.
+    xh (n + g, d): The replicas x̂, for the local agents and their neighbors.
+    gains (n + g, blocks): The gains G of the same agents.
+
+Initialization:
+    The replicas start at the agents' starting points. If these differ, they are first exchanged uncompressed.
+
+Cost of a round:
+    An agent computes K gradients, and sends one message to all its neighbors.
+
+Convergence:
+    There is no proof of convergence. `results/own-loop` has measurements on neural networks. On data sorted by label,
+    the method is more accurate on the exponential graph than on a ring. Weights that have a gradient at only some
+    agents, such as embeddings, learn slowly. Use `lt-admm-cc-inner` for them.
+
+Special cases:
+    With one agent, the method is PyTorch's AdamW or SGD. `tests/reductions` checks this.
+
+Related work:
+    The method is ours, and has no paper. Its dual recursion comes from LT-ADMM-CC. FSPDA is a close relative, which
+    also has one dual variable for each agent.
+
+References:
+    Yau, Liu, Wai. A stochastic approximation approach for efficient decentralized optimization on random networks.
+    arXiv 2410.18774 (FSPDA).
     Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019 (AdamW).
-    Ren, Bastianello, Johansson, Parisini. 2025. arXiv 2508.15509 (LT-ADMM-CC, from which the dual recursion comes).
+    Ren, Bastianello, Johansson, Parisini. 2025. arXiv 2508.15509 (LT-ADMM-CC).
 """
 
 from __future__ import annotations

@@ -1,20 +1,41 @@
 """SA-PEF: FedAvg with compressed updates and error feedback, whose local steps start from a model shifted by the unsent error.
 
+Each client keeps the error e_i that compression has left unsent. It adds the share α of this error to the common model
+x before its local steps, and the rest to its update u_i. The server applies the mean of the compressed updates:
+
     y_i = x + α e_i ;  y_i ← y_i − η g_i(y_i)               τ times                       (1)
     u_i = y_i − x + (1 − α) e_i                                                           (2)
     q_i = C(u_i) ;  e_i ← u_i − q_i                                     -> mean : q_i     (3)
     x ← x + η_g mean(q_i)                                                                 (4)
 
-Symbols    x (n, d) common model;  e (n, d) what each agent has not sent yet;  `total_error` Σ_k ‖e_i‖²
-           `energy` the total cost of the entries sent so far, if C assigns costs to entries
-Parameters local_steps ≥ 1: τ.  step_size > 0: η.  common_step > 0: η_g.  step_ahead in [0, 1]: α; 0 is EF, 1 is SAEF.
-           clients: the agents per round; the others keep their e.  compressor: C, contractive, or with an error that is bounded.
-Per round  τ gradients, one compressed vector to the mean and an uncompressed one back.
-Converges  to a neighborhood of the optimum where data differ.
-Reduces    identity: FedAvg (tests/reductions).
-Differs    the sign of e. The mean is over all clients of the round. Public code averages each entry over the clients that sent it.
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size η, which must be positive.
+    common_step: The server's step size η_g, which must be positive.
+    step_ahead: The share α, in [0, 1]. 0 gives plain error feedback (EF), and 1 gives step-ahead error feedback (SAEF).
+    clients: The number of clients in a round. The others keep their errors.
+    compressor: The compressor C. It should be contractive, or have a bounded error.
 
-References
+State:
+    x (n, d): The common model, which is the same in every row.
+    e (n, d): The errors e_i.
+    total_error (n, 1): The sum of ‖e_i‖² over all rounds so far.
+    energy (n, 1): The total cost of the entries sent so far. It is stored only if C assigns costs to entries.
+
+Cost of a round:
+    A client computes τ gradients, sends one compressed vector to the server, and receives an uncompressed one.
+
+Convergence:
+    On heterogeneous data, SA-PEF converges to a neighborhood of the optimum.
+
+Special cases:
+    Without compression, SA-PEF is FedAvg. `tests/reductions` checks this.
+
+Differences from the paper:
+    Our e has the opposite sign. We average over all clients of the round, while a public implementation averages each
+    entry over the clients that sent it.
+
+References:
     Redie, Arablouei, Werner. SA-PEF: step-ahead partial error feedback for efficient federated learning. TMLR 2026.
     arXiv 2601.20738.
     Karimireddy, Rebjock, Stich, Jaggi. Error feedback fixes SignSGD and other gradient compression schemes. ICML 2019. arXiv 1901.09847.

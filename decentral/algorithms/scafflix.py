@@ -1,24 +1,50 @@
 """Scafflix: Scaffnew with personalized models, which blend a common and a local model, and with a step size for each agent.
 
+Each agent first trains a local model z_i on its own data. Its personalized model x_i is a blend of z_i and the common
+model x. The agents then train x as in Scaffnew, with control variates h_i and a random number K of local steps, but
+take their gradients at the blended models:
+
     z_i = x ;  z_i ← z_i − η_i g_i(z_i)                     `alone` times, in round 0     (1)
     x_i = α_i x + (1 − α_i) z_i                                                           (2)
     y_i = x ;  y_i ← y_i − (η_i/α_i) (g_i(α_i y_i + (1 − α_i) z_i) − h_i)      K times    (3)
     x = Σ_i w_i y_i / Σ_i w_i ,  w_i = α_i²/η_i                         -> mean : y_i     (4)
     h_i ← h_i + p (α_i/η_i) (x − y_i)                       for those who take part       (5)
 
-With gossip each agent has its own x, and (4) is  x = y_i − (min_j w_j / 2 w_i) Σ_j w_ij (y_i − y_j)         -> N_i : y_i
+With `gossip`, each agent has its own x. With the entries w_ij of the mixing matrix, (4) becomes:
 
-Symbols    x_i (n, d) `x`, the models of the agents;  x `common`;  z `own`;  h (n, d), Σ_i α_i h_i = 0, h_i → ∇f_i(x_i)
-Parameters as in Scaffnew.  common_part in (0, 1]: α, one for all or a list with one for each agent.
-           own_steps: η_i = η max_j L_j/L_i, where these are known; else η_i = η.
-Per round  as in Scaffnew; with `own_steps`, or a list of α, one more number.
-Converges  linearly to the minimum over x of (1/N) Σ_i f_i(x_i) with full or variance-reduced gradients, wherever the z_i are; for α = 1
-           that is the optimum. It takes fewer rounds with a smaller α, and with gossip more if the w_i differ.
-Reduces    α = 1, equal steps: Scaffnew, bit for bit (tests/reductions).
-Differs    z_i is the result of `alone` gradient steps, and not the minimum of f_i. A round ends with a communication, as in Scaffnew.
-           The gossip form is ours.
+    x = y_i − (min_j w_j / 2 w_i) Σ_j w_ij (y_i − y_j)                  -> N_i : y_i
 
-References
+Args:
+    step_size, probability, clients, fixed_steps, gossip: The step size η, the probability p and the other settings of
+        `scaffnew`.
+    common_part: The weight α of the common model, in (0, 1]. A list gives one for each agent.
+    alone: The number of steps in (1).
+    own_steps: Whether η_i = η max_j L_j/L_i, where the smoothness constants L_i of the agents' losses are known.
+        Otherwise η_i = η.
+
+State:
+    x (n, d): The personalized models x_i.
+    common (n, d): The common model x.
+    own (n, d): The local models z_i.
+    h (n, d): The control variates. They satisfy Σ_i α_i h_i = 0, and converge to ∇f_i(x_i).
+
+Cost of a round:
+    A round costs as much as in Scaffnew. With `own_steps` or a list of α, a client sends one more number, its weight
+    w_i.
+
+Convergence:
+    With full or variance-reduced gradients, Scafflix converges linearly to the x that minimizes (1/N) Σ_i f_i(x_i),
+    whatever the z_i are. For α = 1, that is the optimum of the original problem. A smaller α needs fewer rounds. With
+    gossip, unequal weights w_i need more.
+
+Special cases:
+    With α = 1 and equal step sizes, Scafflix is Scaffnew, bit for bit. `tests/reductions` checks this.
+
+Differences from the paper:
+    Our z_i is the result of `alone` gradient steps, and not the minimizer of f_i. As in Scaffnew, our round ends with a
+    communication. The gossip form is our variant.
+
+References:
     Yi, Condat, Richtárik. Explicit personalization and local training: double communication acceleration in federated learning.
     arXiv 2305.13170.
 """

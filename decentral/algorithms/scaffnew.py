@@ -1,22 +1,47 @@
 """Scaffnew: ProxSkip with a server. Its local steps have no bias, and reduce the communications from O(κ) to O(√κ).
 
+After each gradient step, the clients communicate with probability p. So a round has a random number K of steps, which
+each client takes from the common model x. Its control variate h_i cancels the drift of its local model y_i toward its
+own optimum:
+
     K ~ Geometric(p), the same for all                                                    (1)
     y_i = x ;  y_i ← y_i − η (g_i(y_i) − h_i)               K times                       (2)
     x = mean(y_i)                                                       -> mean : y_i     (3)
     h_i ← h_i + (p/η) (x − y_i)                             for those who take part       (4)
 
-With gossip each agent has its own x_i, and (3) is  x_i = y_i − ½ Σ_j w_ij (y_i − y_j)         -> N_i : y_i
+With `gossip`, each agent has its own x_i, and (3) becomes:
 
-Symbols    x (n, d) common model;  h (n, d), Σ_i h_i = 0, h_i → ∇f_i(x*)
-Parameters step_size in (0, 1/L]: η.  probability in (0, 1]: p; "auto": 1/√κ, at least 0.1.  clients: the agents per round.
-           fixed_steps: K = 1/p in every round.  gossip: agents average with their neighbors, and all take part.
-Per round  1/p gradients on average, one vector to the mean and one back; with gossip one to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients; O(√κ log 1/ε) communications at p = 1/√κ.
-Reduces    p = 1: gradient descent. With gossip: `proxskip`, whose round is one step, and NIDS if p = 1 (tests/reductions).
-Differs    a round consists of the paper's steps up to and including the next communication. The theorem assumes a random K,
-           and that all clients take part.
+    x_i = y_i − ½ Σ_j w_ij (y_i − y_j)                                  -> N_i : y_i
 
-References
+Args:
+    step_size: The step size η, in (0, 1/L].
+    probability: The probability p, in (0, 1]. The formula for "auto" is 1/√κ, but at least 0.1, where κ is the
+        condition number of the loss.
+    clients: The number of clients in a round.
+    fixed_steps: Whether every round has K = 1/p steps.
+    gossip: Whether the agents average with their neighbors, without a server. All agents then take part.
+
+State:
+    x (n, d): The common model, which is the same in every row.
+    h (n, d): The control variates. They sum to zero over all agents, and converge to ∇f_i(x*).
+
+Cost of a round:
+    A client computes 1/p gradients on average, sends one vector to the server, and receives one. With gossip, it sends
+    one vector to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, Scaffnew converges linearly to the optimum. With p = 1/√κ, it reaches the
+    accuracy ε in O(√κ log 1/ε) communications.
+
+Special cases:
+    With p = 1, Scaffnew is gradient descent. With gossip, it is `proxskip`, which counts each step as a round. With
+    gossip and p = 1, it is NIDS. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    Our round consists of the paper's steps up to and including the next communication. The paper's theorem assumes that
+    K is random, and that all clients take part.
+
+References:
     Mishchenko, Malinovsky, Stich, Richtárik. ProxSkip. ICML 2022. arXiv 2202.09357. Algorithm 2.
 """
 

@@ -1,18 +1,40 @@
 """Scaffold: FedAvg with control variates, which correct the client drift of local steps.
 
+Each client in the round's set S takes τ steps from the common model x. Its control variate c_i estimates its own
+gradient, and the server's c estimates the mean gradient, so c − c_i turns each step toward the common optimum. The
+client then sends the changes of its local model y_i and of c_i:
+
     y_i = x ;  y_i ← y_i − η (g_i(y_i) − c_i + c)           τ times                       (1)
-    c_i⁺ = c_i − c + (x − y_i)/(τ η)                        (option II; I: g_i(x))        (2)
+    c_i⁺ = c_i − c + (x − y_i)/(τ η)                        option I: c_i⁺ = g_i(x)       (2)
     x ← x + η_g mean(y_i − x) ;  c ← c + (|S|/N) mean(c_i⁺ − c_i)       -> mean : both    (3)
     c_i ← c_i⁺                                              for the agents of S           (4)
 
-Symbols    x (n, d) common model;  c_i (n, d) `own`, → ∇f_i(x*);  c `common`, the mean of all c_i;  S the round's clients
-Parameters local_steps ≥ 1: τ.  step_size > 0: η.  common_step > 0: η_g.  clients: how many are in S.  option: "I" or "II".
-Per round  τ gradients, two vectors to the mean and two back.
-Converges  linearly to the optimum with full or variance-reduced gradients, also with partial participation.
-Reduces    τ = 1, η_g = 1, all agents: gradient descent (tests/reductions).
-Differs    option I reuses the first gradient of the round as g_i(x).
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size η, which must be positive.
+    common_step: The server's step size η_g, which must be positive.
+    clients: The number of clients in S.
+    option: The paper's option "I" or "II" for the next control variate c_i⁺ in (2).
 
-References
+State:
+    x (n, d): The common model, which is the same in every row.
+    own (n, d): The control variates c_i, which converge to ∇f_i(x*).
+    common (n, d): Their mean c over all agents.
+
+Cost of a round:
+    A client computes τ gradients, sends two vectors to the server, and receives two.
+
+Convergence:
+    With full or variance-reduced gradients, Scaffold converges linearly to the optimum, also with partial
+    participation.
+
+Special cases:
+    With τ = η_g = 1 and all clients, Scaffold is gradient descent. `tests/reductions` checks this.
+
+Differences from the paper:
+    Option I reuses the first gradient of the round as g_i(x).
+
+References:
     Karimireddy, Kale, Mohri, Reddi, Stich, Suresh. SCAFFOLD: stochastic controlled averaging for federated learning.
     ICML 2020. arXiv 1910.06378.
 """

@@ -1,29 +1,50 @@
 """SparseLoCo: DiLoCo whose outer momentum is replaced by error feedback, with the top-k of each block sent in two bits.
 
+Each agent trains a local model y_i for H steps with an inner optimizer, starting from the common model x. It adds the
+displacement to a decaying error e_i, sends the largest entries of e_i to all agents, and keeps the rest:
+
     y_i = x ;  H steps of the optimizer on y_i, whose moments stay with the agent         (1)
     e_i ← β e_i + x − y_i                                                                 (2)
     q_i = C(e_i) ;  e_i ← e_i − q_i                                    -> all : q_i       (3)
     x ← x − γ Σ_i q_i / n                                                                 (4)
 
-In (4), n is for each entry the number of agents that sent it (average = "senders"), or N (average = "all"). Where messages hardly
-overlap, "all" needs a γ up to N times as large.
+Args:
+    step_size, optimizer, beta1, beta2, epsilon, weight_decay, warm_up, cosine: The settings of the inner optimizer, as
+        in `all-reduce`.
+    local_steps: The number H of inner steps, at least 1.
+    outer_step: The outer step size γ, which must be positive.
+    error_decay: The factor β on the error, in [0, 1].
+    average: The divisor n in (4). With "senders", it is the number of agents that sent the entry. With "all", it is N,
+        which needs a γ up to N times as large if the messages hardly overlap.
+    compressor: The compressor C, which should be contractive. The default sends 128 of every 4,096 entries, in two bits
+        each.
 
-The mean of sparse messages is not sparse, so every agent gets the messages of all others, and its bytes grow with N.
-`wire_bytes` counts N messages per agent and round, indices included: one up and N − 1 down. An all-gather sends N − 1.
+State:
+    x (n, d): The common model, which is the same in every row.
+    m, s (n, d): The first moment of the inner optimizer, and the square root of its second moment.
+    e (n, d): The errors, which hold what has not been sent.
 
-Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models;  m, s (n, d) moments of the inner optimizer;
-           e (n, d) what has not been sent;  N agents
-Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1: H.  outer_step > 0: γ.  error_decay in [0, 1]: β.
-           average: see above.  compressor: C, contractive; by default 128 of every 4,096 entries, in two bits each.
-Per round  H gradients; one compressed vector to all other agents.
-Converges  unknown. The default outer step can be too large for a run with few rounds.
-Reduces    no compression: DiLoCo with μ = 0. With β = 1 and "all", x − γ mean(e) moves by γ mean(y − x) (tests/reductions).
-Differs    we saw neither the paper nor its authors' repository, only descriptions and copies of their optimizer. Those copies average
-           over the senders, and multiply by their learning rate both in (2) and in (4), so γ is its square. Their blocks are tiles of
-           64 × 64 of each matrix, and ours are consecutive entries of the whole model. Their four levels are the means of four bins
-           for each tensor; see `compressors.block_top_k` for ours. The inner step size changes between rounds only.
+Cost of a round:
+    An agent computes H gradients, and sends one compressed vector to all other agents. The mean of sparse messages is
+    not sparse, so every agent receives all messages, and its bytes grow with N. `wire_bytes` counts N messages per
+    agent and round, including their indices: one up and N − 1 down. An all-gather sends N − 1.
 
-References
+Convergence:
+    We know no convergence result. The default outer step size can be too large for a run with few rounds.
+
+Special cases:
+    Without compression, SparseLoCo is DiLoCo without outer momentum. With β = 1 and `average = "all"`, each round moves
+    x − γ mean(e) by γ mean(y − x). `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We saw neither the paper nor its authors' repository, only descriptions and copies of their optimizer. Those copies
+    average over the senders. They multiply by their learning rate in both (2) and (4), so our γ is its square.
+
+    Their blocks are 64 × 64 tiles of each matrix, and ours are consecutive entries of the whole model. Their four
+    quantization levels are the means of four bins for each tensor; `compressors.block_top_k` describes ours. Our inner
+    step size changes only between rounds.
+
+References:
     Sarfi, Thérien, Lidin, Belilovsky. Communication efficient LLM pre-training with SparseLoCo. 2025. arXiv 2508.15706.
 """
 

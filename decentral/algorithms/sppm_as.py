@@ -1,25 +1,49 @@
 """SPPM-AS (Cohort-Squeeze): each cohort of clients stays for several rounds, in which it approximates a proximal step.
 
+The server draws a cohort S of clients, and keeps it for K rounds. In these rounds it minimizes f_S(x) + (μ/2)‖x − c‖²,
+where f_S is the cohort's mean loss and c is the model with which the cohort began. The minimizer is the proximal point
+of c for the step size 1/μ, and g in (2) is the gradient:
+
     every K rounds:  S drawn ;  c = x                                                     (1)
     g = Σ_{i∈S} w_i g_i(x) / Σ_{i∈S} w_i + μ (x − c)                    -> mean : g_i(x)  (2)
-    x ← x − η g             first round of S;  then, with the changes Δx and Δg since the last round,
-    x ← x − max(Δx·Δg/‖Δg‖², η) g                                                         (3)
+    x ← x − η g                             in the first round of S
+    x ← x − max(Δx·Δg/‖Δg‖², η) g           in its other rounds                           (3)
 
-(2) is the gradient of f_S(x) + (μ/2)‖x − c‖², whose minimum is the proximal point of c for the step 1/μ.
+In (3), Δx and Δg are the changes of x and g since the previous round. The weights w_i are equal, except that stratified
+sampling weights a client by the size of its group.
 
-Symbols    x (n, d) common model;  c `center`;  Δx and Δg: from `before` and `slope`
-Parameters cohort_rounds ≥ 1: K.  step_size > 0: η.  penalty > 0: μ; with a smaller one a cohort goes further.
-           clients: how many are in S.  cohorts: how S is drawn, so that f_S is F on average:
-           "nice"        uniformly
-           "stratified"  one agent from each of `clients` groups of consecutive agents, for data in which consecutive agents are alike
-           "block"       every b-th agent, b = N/clients: a fixed partition, and an agent of each group
-Per round  a gradient, a vector to the mean and one back. With a hub, T cohorts cost (c₁ K + c₂) T: see `cohorts`.
-Converges  to the optimum where all agents take part; else to a neighborhood, which is smaller for a larger μ, and for strata.
-Reduces    K = 1: SGD over clients, which is FedAvg with one local step (tests/reductions).
-Differs    the inner solver is our choice: (3) is a Barzilai-Borwein step, where the paper has BFGS, CG and others.
-           Strata are not searched for by k-means.
+Args:
+    cohort_rounds: The number K of rounds for each cohort, at least 1.
+    step_size: The step size η, which must be positive.
+    penalty: The penalty μ > 0. With a smaller one, a cohort moves the model further.
+    clients: The number of clients in S.
+    cohorts: How S is drawn. In each case, the expectation of f_S is the global loss. "nice" draws uniformly.
+        "stratified" draws one agent from each of `clients` groups of consecutive agents, and suits data in which
+        consecutive agents are alike. "block" takes every b-th agent, with b = ⌈N/clients⌉, so the cohorts form a fixed
+        partition, and each has an agent of every group.
 
-References
+State:
+    x (n, d): The common model, which is the same in every row.
+    center (n, d): The center c.
+    before, slope (n, d): The x and g of the previous round, which give Δx and Δg.
+
+Cost of a round:
+    A client computes one gradient, sends one vector to the server, and receives one. If a hub averages the rounds of a
+    cohort, T cohorts cost (c₁ K + c₂) T. Here c₁ is `time.t_c`, the price of an exchange with the hub, and c₂ is
+    `time.t_server`, that of one between hub and server.
+
+Convergence:
+    If all agents take part, SPPM-AS converges to the optimum. Otherwise it converges to a neighborhood, which is
+    smaller with a larger μ, and with stratified sampling.
+
+Special cases:
+    With K = 1, SPPM-AS is SGD over the clients, which is FedAvg with one local step. `tests/reductions` checks this.
+
+Differences from the paper:
+    We chose the inner solver: (3) is a Barzilai-Borwein step, where the paper uses BFGS, conjugate gradients and
+    others. We do not find the groups by k-means.
+
+References:
     Yi, Kharisov, Sokolov, Richtárik. Cohort squeeze: beyond a single communication round per cohort in cross-device federated learning.
     arXiv 2406.01115.
     Barzilai, Borwein. Two-point step size gradient methods. IMA J. Numer. Anal. 1988.
