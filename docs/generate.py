@@ -413,33 +413,25 @@ The equations give one round of agent i.
 | --- | --- |
 | x_i, f_i, g_i | the agent's model, its loss, and its [estimate of the gradient](../algorithms.md#gradient-estimators) |
 | N, N_i | the number of agents, and the neighbors of agent i |
+| x\\*, k | the optimum, and the number of the round |
 | W, w_ij | the [mixing matrix](../graphs.md#mixing-matrices) and its entries |
+| λ₂, λ_min(W) | its second largest and its smallest eigenvalue |
 | C, ω | the [compressor](../compressors.md) and its relative variance |
 | L | the smoothness constant of the losses |
-| `-> N_i`, `-> j`, `-> mean` | a message to all neighbors, to one neighbor, or to the mean over the clients |
+| `-> N_i`, `-> j`, `-> mean` | a message to all neighbors, to one neighbor, or to the server, which averages over the clients |
 | (n, d) | the shape of an array in the source: a rank has n agents, each with d parameters |
 | (n + g, d), (m, d) | the same with the g neighbors on other ranks, and with a row for each of the rank's m arcs |"""
-PROPERTIES = {
-    "Start": "Start",
-    "Per round": "Cost of a round",
-    "Converges": "Convergence",
-    "Private": "Privacy",
-    "Reduces": "Special cases",
-    "Differs": "Differences from the paper",
-}
-"""The titles of those sections of a docstring that become items of one list."""
-SECTION = re.compile(rf"(?m)^(Symbols|Parameters|{'|'.join(PROPERTIES)}|References$)\s+")
-"""The start of a section in the compact style of docstring, in which the text follows on the same line."""
-HEADING = re.compile(rf"(?m)^(Args|State|Initialization|{'|'.join(PROPERTIES.values())}|References):\n")
-"""The heading of a section in the style that CONTRIBUTING.md shows."""
+HEADING = re.compile(r"(?m)^([A-Z][a-z ]+):\n(?=    )")
+"""The heading of a section of a docstring, such as "Args:". The text follows without a blank line."""
 CONTINUES_REFERENCE = re.compile(r"arXiv |[A-Za-z ]+ \d{4}\.")
 """The start of a line that has the venue of the paper in the line before."""
 
 
 def formula_prose(text: str) -> str:
-    """Return a docstring's text as Markdown, in which no subscript starts an emphasis."""
+    """Return a docstring's text as Markdown, in which no subscript starts an emphasis, and a method's name is a link."""
     parts = re.split(r"(`[^`]*`)", prose(text))
     parts[::2] = [re.sub(r"(?<!\w)_|_(?!\w)", r"\\_", part) for part in parts[::2]]
+    parts[1::2] = [f"[{code}]({code[1:-1]}.md)" if code[1:-1] in algorithms.NAMES else code for code in parts[1::2]]
     return "".join(parts)
 
 
@@ -470,55 +462,10 @@ def reference_list(text: str) -> str:
     return re.sub(r"arXiv (\d{4}\.\d{5})", r"[\g<0>](https://arxiv.org/abs/\1)", bullets(entries))
 
 
-class Docstring(NamedTuple):
-    """The docstring of a method's module. `equations` and `references` are its own text, and the rest is Markdown."""
-
-    equations: str
-    variables: list[str]
-    properties: list[str]
-    references: str
-
-
-def split_sections(heading: re.Pattern[str], text: str) -> tuple[str, dict[str, str]]:
-    """Return the text before the first heading, and the text under each heading."""
-    introduction, *titled = heading.split(text)
-    return introduction, dict(zip(titled[::2], titled[1::2], strict=True))
-
-
 def definitions(text: str) -> str:
-    """Return the entries "name: text" of a section as a list. An entry continues on lines that are indented further."""
+    """Return the entries "names: text" of a section as a list. An entry continues on lines that are indented further."""
     entries = re.split(r"\n(?=\S)", textwrap.dedent(text).strip())
-    return bullets(re.sub(r"^\w+", r"`\g<0>`", entry) for entry in entries)
-
-
-def parse_with_headings(text: str) -> Docstring:
-    """Parse a docstring whose sections have headings such as "Args:"."""
-    equations, sections = split_sections(HEADING, text)
-    variables = ["### Parameters", definitions(sections.pop("Args")), "### State", definitions(sections.pop("State"))]
-    references = sections.pop("References", "")
-    properties = []
-    for title, section in sections.items():
-        properties += [f"### {title}", *text_and_equations(textwrap.dedent(section))]
-    return Docstring(equations, variables, properties, references)
-
-
-def parse_compact(text: str) -> Docstring:
-    """Parse a docstring whose sections start with a word in the margin, such as "Symbols"."""
-    equations, sections = split_sections(SECTION, text)
-    symbols = bullets(re.split(r";\s{2,}|\n +(?=`)", sections["Symbols"]))
-    parameters = bullets(re.split(r"(?<=\.)\s{2,}", sections["Parameters"].strip()))
-    variables = ["### Symbols", symbols, "### Parameters", parameters]
-    items = [
-        f"- **{title}:** {formula_prose(sections[word])}" for word, title in PROPERTIES.items() if word in sections
-    ]
-    return Docstring(equations, variables, ["\n".join(items)], sections.get("References", ""))
-
-
-def parse_docstring(text: str) -> Docstring:
-    """Parse the docstring of a method's module, in either style."""
-    if HEADING.search(text):
-        return parse_with_headings(text)
-    return parse_compact(text)
+    return bullets(re.sub(r"^\w+(, \w+)*", lambda names: f"`{names[0].replace(', ', '`, `')}`", one) for one in entries)
 
 
 def description(name: str) -> str:
@@ -555,8 +502,8 @@ def method(name: str) -> Iterator[str]:
     kind = algorithms.load(name)
     module_text = inspect.getmodule(kind).__doc__
     class_text = kind.__doc__.removesuffix(module_text)
-    docstring = parse_docstring(module_text)
-    equations = docstring.equations
+    equations, *titled = HEADING.split(module_text)
+    sections = dict(zip(titled[::2], titled[1::2], strict=True))
     if not class_text:
         equations = equations.partition("\n")[2]  # The first line is the description.
 
@@ -572,7 +519,7 @@ def method(name: str) -> Iterator[str]:
     yield "## Equations"
     yield from text_and_equations(equations)
     yield from text_and_equations(class_text.partition("\n")[2])
-    yield from docstring.variables
+    yield from ["### Parameters", definitions(sections.pop("Args")), "### State", definitions(sections.pop("State"))]
 
     yield "## Keys"
     yield (
@@ -581,9 +528,12 @@ def method(name: str) -> Iterator[str]:
     )
     yield key_table(name)
 
-    yield from ["## Properties", *docstring.properties]
-    if docstring.references:
-        yield from ["## References", reference_list(docstring.references), f"`decentral cite {name}` prints BibTeX."]
+    references = sections.pop("References", "")
+    yield "## Properties"
+    for title, section in sections.items():
+        yield from [f"### {title}", *text_and_equations(textwrap.dedent(section))]
+    if references:
+        yield from ["## References", reference_list(references), f"`decentral cite {name}` prints BibTeX."]
 
 
 def method_index() -> Iterator[str]:
