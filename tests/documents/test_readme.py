@@ -155,7 +155,7 @@ def test_table_of_compressors_has_their_bytes() -> None:
         ("graphs.md", "Families", topologies.FAMILIES),
         ("graphs.md", "Time-varying graphs", topologies.CHANGING),
         ("graphs.md", "Mixing matrices", RULES),
-        ("metrics.md", "Metrics", METRICS),
+        ("reports.md", "Metrics", METRICS),
     ],
 )
 def test_table_lists_the_registry(page: str, section: str, names: list[str]) -> None:

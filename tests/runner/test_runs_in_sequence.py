@@ -70,7 +70,7 @@ def test_a_faulty_generator_gets_a_warning(body, message):
 
 
 def test_the_recipe_for_mlflow_in_a_study():
-    [recipe] = [block for block in blocks(ROOT / "docs/metrics.md") if block.file == "tracking.py"]
+    [recipe] = [block for block in blocks(ROOT / "docs/reports.md") if block.file == "tracking.py"]
     Path(recipe.file).write_text(recipe.code)
     Path("study.toml").write_text(STUDY)
     variables = {"MLFLOW_TRACKING_URI": "sqlite:///mlflow.db", "MLFLOW_DISABLE_TELEMETRY": "true"}

@@ -183,7 +183,7 @@ def test_a_wrong_function_is_refused_before_the_run(name, message):
 
 @pytest.mark.warm
 def test_the_recipe_for_mlflow():
-    [recipe] = [block for block in blocks(ROOT / "docs/metrics.md") if block.file == "tracking.py"]
+    [recipe] = [block for block in blocks(ROOT / "docs/reports.md") if block.file == "tracking.py"]
     Path(recipe.file).write_text(recipe.code)
     script = "from tests.tasks import jobs; print(jobs.run(rounds=8, record={'log': 'tracking.py:log'}).folder)"
     variables = {
