@@ -49,7 +49,7 @@ FENCE = re.compile(
     r"(?ms)^ *(?:<!-- (?:not run: (?P<reason>[^\n]+)|file: (?P<file>\S+)) -->\s*)?"
     r"^(?P<indent> *)```(?P<language>\w*)\n(?P<code>.*?)^(?P=indent)```$"
 )
-INSTALL = re.compile(r'pip install "decentral\[(?P<extras>[\w,]+)\] @ git\+URL"(?P<others>( [\w-]+)*)\n')
+INSTALL = re.compile(r'pip install "\.\[(?P<extras>[\w,]+)\]"(?P<others>( [\w-]+)*)\n')
 NUMBER = r"-?\d+(?:,\d{3})*(?:\.\d+)?(?:e[-+]?\d+)?"
 TOLERANCE = 0.1
 ACCURACY_TOLERANCE = 0.02

@@ -43,7 +43,7 @@ def test_a_page_shows_only_what_is_printed(right: str, wrong: str) -> None:
 def tutorial() -> examples.Tutorial:
     """A tutorial that has installed the extra `report`."""
     tutorial = examples.Tutorial(Path("tutorial.md"))
-    tutorial.check(examples.Block(1, "bash", 'pip install "decentral[report] @ git+URL"\n', True, None))
+    tutorial.check(examples.Block(1, "bash", 'pip install ".[report]"\n', True, None))
     return tutorial
 
 
