@@ -57,7 +57,7 @@ def test_a_regular_graph_object_is_not_taken_for_an_edge_list(graph, tmp_path):
 
 def test_the_script_of_the_manual(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    page = (Path(__file__).parents[2] / "docs" / "mpi4py.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "clusters.md").read_text()
     Path("fit.py").write_text(page.split("```python\n")[1].split("```")[0])
     status, out, err = mpirun(6, "fit.py", seconds=240)
     assert status == 0, err

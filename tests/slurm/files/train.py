@@ -1,4 +1,4 @@
-"""A training loop that saves when it is told to stop, as in docs/clusters.md.
+"""A training loop that saves when it is told to stop, as in docs/pytorch.md.
 
 With a number, it trains until that many steps after its checkpoint, and compares the result with that of an undisturbed loop.
 """
