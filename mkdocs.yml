@@ -47,17 +47,19 @@ nav:
   - Getting started:
       - installation.md
       - quickstart.md
-      - choosing.md
+      - Fit your table: tutorials/coefficients.md
       - recipes.md
       - troubleshooting.md
-  - Tutorials:
-      - tutorials/coefficients.md
-      - tutorials/language-model.md
-      - tutorials/train.md
-      - tutorials/sites.md
-      - tutorials/topology.md
+  - Compare methods and graphs:
       - tutorials/compare.md
-  - Experiments:
+      - tutorials/topology.md
+      - studies.md
+      - reports.md
+  - Clusters and GPUs:
+      - clusters.md
+      - fault-tolerance.md
+      - gpu.md
+  - Parts of an experiment:
       - algorithms.md
       - lt-admm-cc.md
       - federated.md
@@ -66,27 +68,20 @@ nav:
       - unreliable.md
       - data.md
       - step-sizes.md
-      - solving.md
-      - metrics.md
-      - studies.md
-      - tuning.md
-      - reports.md
-      - time.md
-  - Your own PyTorch loop:
-      - compress.md
-      - pytorch.md
-      - frameworks.md
-      - sharded.md
-  - Neural networks:
-      - tasks.md
-      - networks.md
-      - pruning.md
-  - Running at scale:
-      - clusters.md
-      - mpi4py.md
-      - checkpoints.md
-      - fault-tolerance.md
-      - gpu.md
+  - PyTorch:
+      - Models in a configured run:
+          - tutorials/train.md
+          - tutorials/sites.md
+          - tasks.md
+          - networks.md
+          - pruning.md
+      - Your own loop:
+          - tutorials/language-model.md
+          - pytorch.md
+          - lt-admm-cc-adamw.md
+          - compress.md
+          - frameworks.md
+          - sharded.md
   - Results:
       - findings.md
       - performance.md
@@ -114,6 +109,4 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/transport.md
-      - internals/reproducibility.md
       - internals/run-folder.md
-      - internals/autotune.md

@@ -374,7 +374,7 @@ EXIT_STATUS = """\
 | 0 | success. This includes a run that ends at `rounds` without reaching its target |
 | 1 | the run failed or diverged |
 | 2 | invalid input |
-| 130, 143 | stopped by Ctrl-C or SIGTERM; the run [can be resumed](checkpoints.md) |"""
+| 130, 143 | stopped by Ctrl-C or SIGTERM; the run [can be resumed](fault-tolerance.md) |"""
 
 
 def prose(text: str) -> str:

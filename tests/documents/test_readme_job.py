@@ -18,7 +18,7 @@ ROWS = {
     "cedas": "CEDAS, COLD or LEAD",
     "cold": "CEDAS, COLD or LEAD",
     "lead": "CEDAS, COLD or LEAD",
-    "lt-admm-cc": "our variant of LT-ADMM-CC",
+    "lt-admm-cc": "form E, our variant of LT-ADMM-CC",
     "lead-local": "our variant of LEAD",
 }
 ROUNDING = 0.07
