@@ -49,7 +49,7 @@ def rank(request: pytest.FixtureRequest) -> int:
 def without_earlier_sigterm():
     """SIGTERM in the run of one test must not end the next test."""
     yield
-    if termination := sys.modules.get("decentral.runner.rounds.termination"):
+    if termination := sys.modules.get("decentral.runner.running.termination"):
         termination.stopped = termination.finalization.patience = None
 
 

@@ -36,6 +36,7 @@ THRESHOLDS = [
     ("kernels.columns", "DEVICE_ENTRIES", 0),
     ("kernels.columns", "ENTRIES", 0),
     ("kernels.columns", "NARROWEST", 256),  # a multiple of the kernels' block
+    ("kernels.csr", "BLOCK", 50),
     ("metrics.held_out", "PIECE", 50),
     ("metrics.objective", "COLUMNS", 7),
     ("metrics.shared_models", "COLUMNS", 7),
@@ -60,7 +61,7 @@ THRESHOLDS = [
     ("problems.softmax", "PART", 50),
     ("problems.softmax", "WIDE", 0),
     ("problems.sparse_rows", "DIRECT", 2),
-    ("runner.output", "LARGE", 0),
+    ("runner.running.output", "LARGE", 0),
     ("storage.final", "SMALL", 0),
     ("storage.npz", "PIECE", 7),
 ]

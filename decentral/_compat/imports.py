@@ -69,8 +69,8 @@ MOVED = {
     "report.live": "report.page_data",
     "report.properties": "report.drawing.cost_plots",
     "report.twins": "report.tables.notes",
-    "runner": "runner.driver runner.outcome runner.progress runner.rounds.signals runner.resuming.resume "
-    "runner.rounds.attempt runner.rounds.output runner.judging.health runner.judging.course "
+    "runner": "runner.driver runner.outcome runner.progress runner.running.signals runner.resuming.resume "
+    "runner.running.attempt runner.running.output runner.judging.health runner.judging.course "
     "runner.judging.final_checks preparation.prepare",
     "runner.network": "preparation.communication",
     "runner.task_setup": "networks.task_kind",
@@ -111,7 +111,7 @@ REFILED = {
     ("", "neighborhood"): "message ranks",
     ("", "_compat"): "first_keys",
     ("", "runner.models"): "prediction",
-    ("", "runner.rounds"): "provenance",
+    ("", "runner.running"): "provenance",
     ("", "storage"): "formats",
     ("data", "_compat"): "first_reader",
     ("experiment storage", "_compat"): "wrong_start",
@@ -125,7 +125,7 @@ REFILED = {
     ("runner preparation", "_compat"): "stored_graph",
     (
         "runner",
-        "runner.rounds",
+        "runner.running",
     ): "attempt clock heartbeat output provenance recipe signals termination training_log user_log",
     (
         "runner",
@@ -202,12 +202,12 @@ RENAMED: dict[str, str] = {
     "prepare:LARGEST": "preparation.prepare:MAX_CURVATURE",
     "prepare:MANY": "preparation.prepare:OVERDETERMINED",
     "runner:AGAIN": "autotune.plan:MAX_RESTARTS",
-    "runner:BEAT": "runner.rounds.attempt:HEARTBEAT",
-    "runner:FIRST": "runner.rounds.attempt:CHECKPOINT_INTERVAL",
+    "runner:BEAT": "runner.running.attempt:HEARTBEAT",
+    "runner:FIRST": "runner.running.attempt:CHECKPOINT_INTERVAL",
     "runner:MOST": "runner.judging.course:LARGEST_SCALE",
-    "runner:Run": "runner.rounds.attempt:Attempt",
+    "runner:Run": "runner.running.attempt:Attempt",
     "runner:SETTLED": "runner.judging.health:WARM_UP",
-    "runner:SHARE": "runner.rounds.attempt:CHECKPOINT_SHARE",
+    "runner:SHARE": "runner.running.attempt:CHECKPOINT_SHARE",
     "survivors:sentence": "runner.resuming.recovery:describe",
     "folder:PATIENCE": "storage.folder:LOCK_TIMEOUT",
     "neighborhood.watch:PATIENCE": "transport.watchdog:GRACE_FACTOR",

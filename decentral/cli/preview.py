@@ -36,8 +36,8 @@ from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import checks
 from decentral.preparation.prepare import setup
-from decentral.runner.rounds import recipe
-from decentral.runner.rounds.provenance import constants, provenance
+from decentral.runner.running import recipe
+from decentral.runner.running.provenance import constants, provenance
 from decentral.state import Array
 from decentral.storage.run_record import Holding, RunRecord
 from decentral.timing.plan import Plan, Trial, try_rounds

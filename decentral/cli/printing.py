@@ -21,8 +21,8 @@ from decentral.metrics.names import WORST
 from decentral.runner import Outcome
 from decentral.runner.models.linear_model import LINEAR
 from decentral.runner.outcome import Reason
-from decentral.runner.rounds import recipe
-from decentral.runner.rounds.provenance import constants
+from decentral.runner.running import recipe
+from decentral.runner.running.provenance import constants
 from decentral.storage.run_record import RunRecord
 from decentral.transport.status import Event, Status, report
 

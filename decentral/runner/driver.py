@@ -45,11 +45,11 @@ from decentral.runner.resuming.copies import Copies
 from decentral.runner.resuming.newest_copy import follow_newest
 from decentral.runner.resuming.recovery import Left
 from decentral.runner.resuming.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
-from decentral.runner.rounds import termination
-from decentral.runner.rounds.attempt import Attempt
-from decentral.runner.rounds.output import Output, data_name, note_failure
-from decentral.runner.rounds.signals import Interrupts
-from decentral.runner.rounds.user_log import UserLog
+from decentral.runner.running import termination
+from decentral.runner.running.attempt import Attempt
+from decentral.runner.running.output import Output, data_name, note_failure
+from decentral.runner.running.signals import Interrupts
+from decentral.runner.running.user_log import UserLog
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.disks import Disks
 from decentral.storage.folder import Lock

@@ -26,7 +26,7 @@ import numpy as np
 import decentral
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
-from decentral.runner.rounds.attempt import Attempt
+from decentral.runner.running.attempt import Attempt
 
 HERE = Path(__file__).resolve().parent
 LAUNCH = HERE.parents[1] / "launch"

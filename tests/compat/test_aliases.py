@@ -10,7 +10,7 @@ import pytest
 import decentral
 from decentral._compat import imports
 from decentral.preparation import prepare
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 
 pytestmark = pytest.mark.core
 
@@ -43,6 +43,13 @@ def test_setting_a_former_name_sets_the_new_one(monkeypatch):
     with pytest.warns(DeprecationWarning, match="decentral.runner.BEAT has moved"):
         decentral.runner.BEAT = 7.0
     assert attempt.HEARTBEAT == 7.0
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_new_folders_and_former_modules_hide_no_function():
+    former = import_module("decentral.report.groups")
+    assert decentral.report.groups is former.groups
+    assert decentral.runner.rounds is decentral.rounds
 
 
 def test_unknown_names_stay_unknown():

@@ -9,7 +9,7 @@ import pytest
 
 import decentral
 from decentral.runner.resuming import checkpoint_choice
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 from tests.compat.archives import unpacked
 from tests.compat.stored_examples import StopAfter, Stopped
 from tests.support.mpirun import MPIRUN, mpirun

@@ -15,7 +15,7 @@ import decentral
 from decentral.data import load, new_rows
 from decentral.errors import DataError
 from decentral.runner.resuming import checkpoint_choice
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 from tests.compat.stored_examples import StopAfter, Stopped
 
 pytestmark = pytest.mark.core

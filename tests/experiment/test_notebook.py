@@ -207,7 +207,7 @@ def test_a_stopped_run_goes_on(data: tuple[Any, Any], monkeypatch: pytest.Monkey
     chosen, straight = (decentral.configure(algorithm="nids", graph="ring:6", data=data, out=out) for out in ("a", "b"))
     with monkeypatch.context() as patch:
         patch.setattr(
-            runner.rounds.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
+            runner.running.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
         )
         assert decentral.run(chosen).status == "interrupted"
     np.testing.assert_array_equal(decentral.run(chosen, resume=True).x, decentral.run(straight).x)

@@ -390,7 +390,7 @@ def test_a_run_trains_and_does_so_again(config: Path, dtype: str) -> None:
 @pytest.mark.parametrize("e", ["sgd", "svrg", "saga"])
 def test_a_stopped_run_goes_on_where_it_was(config: Path, monkeypatch: pytest.MonkeyPatch, e: str) -> None:
     chosen = experiment.load(config, [f"algorithm.estimator.name={e}", "algorithm.step_size=0.05"])
-    interrupts = runner.rounds.signals.Interrupts()
+    interrupts = runner.running.signals.Interrupts()
     with monkeypatch.context() as patch:
         patch.setattr(runner.driver, "Interrupts", lambda: interrupts)
         interrupts.signal = 15

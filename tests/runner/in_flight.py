@@ -13,7 +13,7 @@ from decentral import algorithms, experiment
 from decentral.autotune import step_sizes
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.rounds.attempt import Attempt
+from decentral.runner.running.attempt import Attempt
 from decentral.state import rows
 
 QUANTIZED = {"compressor": "quantize:7", "reference_step": 0.8, "local_steps": 2, "dual_step": 0.05, "relaxation": 0.5}
@@ -84,7 +84,7 @@ def after_round(monkeypatch, k, happen=lambda: None):
             happen()
         return between_rounds(attempt, must_save)
 
-    monkeypatch.setattr("decentral.runner.rounds.attempt.HEARTBEAT", 0.0)  # as if the rounds were slow
+    monkeypatch.setattr("decentral.runner.running.attempt.HEARTBEAT", 0.0)  # as if the rounds were slow
     monkeypatch.setattr(Attempt, "_between_rounds", spy)
     return seen
 
@@ -155,7 +155,7 @@ def lost_agent(folder, monkeypatch, method, **keys):
 def restart(folder, monkeypatch, method, **keys):
     """The search returns a step size with which the models grow beyond all bounds before the first rows are written."""
     monkeypatch.setattr(step_sizes, "choose", lambda *_: ({"step_size": 3.0}, 1e5, None))
-    monkeypatch.setattr("decentral.runner.rounds.attempt.FLUSH", np.inf)
+    monkeypatch.setattr("decentral.runner.running.attempt.FLUSH", np.inf)
     method = method | {"step_size": "auto"}
     keys |= {"rounds": 40}
     seen = after_round(monkeypatch, 31)  # Its row fills the buffer of the metrics.

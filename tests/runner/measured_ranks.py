@@ -23,7 +23,7 @@ from decentral.neighborhood import mpi_neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.judging import metrics_traffic
 from decentral.runner.progress import Silent
-from decentral.runner.rounds import attempt, output
+from decentral.runner.running import attempt, output
 from decentral.storage import checkpoint, final, npz
 from decentral.transport import mpi
 

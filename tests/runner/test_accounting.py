@@ -7,8 +7,8 @@ import pytest
 
 import decentral
 from decentral.neighborhood import Neighborhood
-from decentral.runner.rounds import attempt
-from decentral.runner.rounds.heartbeat import Heartbeat
+from decentral.runner.running import attempt
+from decentral.runner.running.heartbeat import Heartbeat
 from decentral.storage.run_record import RunRecord
 
 pytestmark = pytest.mark.core

@@ -17,7 +17,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.report.tables.comparison import compared
 from decentral.runner import Silent
 from decentral.runner.judging.target_checks import TargetChecks
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 from decentral.transport.liveness import local_work
 from decentral.transport.watchdog import watch
 

@@ -19,7 +19,7 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 import decentral  # noqa: E402
 from decentral.kinds.neural import sparse_interval  # noqa: E402
 from decentral.networks import task_kind  # noqa: E402
-from decentral.runner.rounds import attempt  # noqa: E402
+from decentral.runner.running import attempt  # noqa: E402
 from tests.runner import plain_loop  # noqa: E402
 from tests.runner.histories import Mishap, edited  # noqa: E402
 from tests.runner.plain_loop import AGENTS, BATCH, ROUNDS_PER_EPOCH, TABLE, PlainLoop  # noqa: E402

@@ -34,7 +34,7 @@ from tests.support.watching import Watch, fail
 @pytest.fixture(autouse=True)
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     Path("small.toml").write_text(TEXT)
     return tmp_path
 
@@ -113,12 +113,12 @@ def test_parts_of_files_go_at_the_next_start() -> None:
 
 def test_checkpoints_are_written_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a word in the configuration. The next one waits until the last has cost a hundredth of the time."""
-    monkeypatch.setattr(runner.rounds.attempt, "CHECKPOINT_INTERVAL", 0.0)
-    monkeypatch.setattr(runner.rounds.attempt, "CHECKPOINT_SHARE", 1e-9)
+    monkeypatch.setattr(runner.running.attempt, "CHECKPOINT_INTERVAL", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "CHECKPOINT_SHARE", 1e-9)
     assert len(broken(chosen())) == 1
-    monkeypatch.setattr(runner.rounds.attempt, "CHECKPOINT_SHARE", np.inf)
+    monkeypatch.setattr(runner.running.attempt, "CHECKPOINT_SHARE", np.inf)
     assert len(broken(chosen(out="free"))) == 2
-    monkeypatch.setattr(runner.rounds.attempt, "CHECKPOINT_INTERVAL", 1000.0)
+    monkeypatch.setattr(runner.running.attempt, "CHECKPOINT_INTERVAL", 1000.0)
     e = chosen(out="short")
     with pytest.raises(RuntimeError):
         runner.run(e, watch=Watch(50, fail))
@@ -190,7 +190,7 @@ FULL = """if True:
     from decentral import cli
     from decentral import launcher
     from decentral import runner
-    runner.rounds.output.LARGE, save, calls = 0, checkpoint.save_arrays, []
+    runner.running.output.LARGE, save, calls = 0, checkpoint.save_arrays, []
     def full(*these):
         calls.append(these)
         if launcher.launched_rank() == 1 and len(calls) == 1:

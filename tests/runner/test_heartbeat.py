@@ -3,7 +3,7 @@
 import pytest
 
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.rounds.heartbeat import Heartbeat, News
+from decentral.runner.running.heartbeat import Heartbeat, News
 
 pytestmark = [pytest.mark.core, pytest.mark.mpi]
 

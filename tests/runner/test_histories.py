@@ -24,7 +24,7 @@ import decentral
 from decentral import loop
 from decentral.networks.task_problem import TaskKeys
 from decentral.roles import Role
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 from tests.runner.histories import EDITS, JOBS, NOT_EDITED, Mishap, edited, run, write_job
 from tests.support.histories import COUNT, SEED, SETTINGS, arrays
 

@@ -9,7 +9,7 @@ from decentral.autotune import step_sizes
 from decentral.metrics import snapshots
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import cache
-from decentral.runner.rounds import output
+from decentral.runner.running import output
 from tests.runner.kill_points import check_resume, copies_before_each_change, without_repeats
 
 NIDS = {"name": "nids", "step_size": 0.5}

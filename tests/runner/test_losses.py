@@ -50,7 +50,7 @@ SETS += ["algorithm.step_size=0.5", "algorithm.mixing_step=1.0", "algorithm.refe
 @pytest.fixture
 def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     Path("small.toml").write_text(TEXT)
     return tmp_path
 
@@ -91,14 +91,14 @@ def test_every_method_goes_on_to_the_optimum_of_those_who_are_left(name: str, he
 
 def test_survivors_with_one_common_model_agree_on_it_again(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """When a rank dies, some survivors may have finished a round that others have not. Their models then differ."""
-    remains = runner.rounds.attempt.Attempt.remains
+    remains = runner.running.attempt.Attempt.remains
 
     def with_different_models(attempt):
         left = remains(attempt)
         left.start[:3] += 0.1
         return left
 
-    monkeypatch.setattr(runner.rounds.attempt.Attempt, "remains", with_different_models)
+    monkeypatch.setattr(runner.running.attempt.Attempt, "remains", with_different_models)
     sets = [*EASY, "rounds=100", "algorithm.name=scaffold", "algorithm.step_size=0.1"]
     outcome = runner.run(experiment.load("small.toml", [*sets, ("faults", [{"round": 5, "agents": [5]}])]))
     np.testing.assert_allclose(outcome.x - solution([5], sets), 0, atol=1e-10)
@@ -230,14 +230,14 @@ BORDER = """if True:
     import numpy as np
     from decentral import cli
     from decentral import runner
-    begin = runner.rounds.output.Output.__init__
+    begin = runner.running.output.Output.__init__
     def dying(self, *arguments):
         begin(self, *arguments)
         if self.ranks.size == 3 and self.ranks.rank == 0:
             os.kill(os.getpid(), signal.SIGKILL)
         if self.ranks.size == 3 and self.ranks.rank == 2:
             self.ranks.sum(np.zeros(1))
-    runner.rounds.output.Output.__init__ = dying
+    runner.running.output.Output.__init__ = dying
     sys.exit(cli.main(sys.argv[1:]))"""
 
 

@@ -7,7 +7,7 @@ import decentral
 from decentral import algorithms
 from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.rounds.heartbeat import Heartbeat
+from decentral.runner.running.heartbeat import Heartbeat
 from decentral.transport import fragments
 from tests.all_cases import covering
 from tests.runner import in_flight
@@ -97,7 +97,7 @@ def test_slow_rounds_need_no_barrier(tmp_path, monkeypatch):
         return meet(beats, own._replace(pace=100.0), paces, hood)
 
     monkeypatch.setattr(Heartbeat, "meet", counting)
-    monkeypatch.setattr("decentral.runner.rounds.attempt.FLUSH", np.inf)
+    monkeypatch.setattr("decentral.runner.running.attempt.FLUSH", np.inf)
     decentral.run(configured(shared(tmp_path), DEFERRING["form E"]))
     assert len(meetings) == 2  # after the first round, and after the last
 
@@ -113,7 +113,7 @@ def test_distant_hosts_have_fewer_heartbeats(all_reduce_seconds, expected, tmp_p
 
     monkeypatch.setattr(Heartbeat, "must_meet", counting)
     monkeypatch.setattr(Ranks, "all_reduce_seconds", lambda _: all_reduce_seconds)
-    monkeypatch.setattr("decentral.runner.rounds.attempt.HEARTBEAT", 1e-9)
+    monkeypatch.setattr("decentral.runner.running.attempt.HEARTBEAT", 1e-9)
     decentral.run(configured(shared(tmp_path), DEFERRING["form E"]))
     assert len(beats) == expected
 

@@ -16,7 +16,7 @@ FAILS = """
 import os, signal, sys
 import decentral
 from decentral.transport import fragments, mpi
-from decentral.runner.rounds.attempt import Attempt
+from decentral.runner.running.attempt import Attempt
 from tests.runner import in_flight
 
 fragments.FRAGMENT, fragments.POSTED = 24, 4

@@ -38,7 +38,7 @@ record = { every = 1, checkpoint = 2, best = "test_loss" }
 FIRST_DIES = """
 import os, sys
 from decentral import cli, launcher
-from decentral.runner.rounds.output import Output
+from decentral.runner.running.output import Output
 
 if launcher.launched_rank() == 0:
     Output._prune = lambda *arguments: os.kill(os.getpid(), 9)

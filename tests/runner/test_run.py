@@ -152,7 +152,7 @@ def long(config: Path, **more: object) -> Experiment:
 def test_stop_and_resume_is_bit_identical(
     config: Path, command: Command, number: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     straight = runner.run(long(config, out="straight"))
     chosen = long(config)
     stopped = runner.run(chosen, watch=Stops(100, number))
@@ -172,7 +172,7 @@ def test_stop_and_resume_is_bit_identical(
 
 @pytest.mark.slow
 def test_only_rounds_that_communicate_are_charged(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     skips = {"algorithm.name": "proxskip", "algorithm.probability": 0.3}
     straight = runner.run(long(config, out="straight", **skips))
     for row in trace(straight.folder):
@@ -188,7 +188,7 @@ def test_only_rounds_that_communicate_are_charged(config: Path, monkeypatch: pyt
 @pytest.mark.slow
 def test_only_clients_that_take_part_are_charged(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A message up and one down for two of six; silent ones keep their tables of gradients, also across a stop."""
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     some = {"algorithm.name": "scaffnew", "algorithm.clients": 2}
     straight = runner.run(long(config, out="straight", **some))
     assert straight.row["wire_bytes"] == 300 * 2 * 2 * (16 + 5 * 8) == 2 * straight.record["down_bytes"]
@@ -213,7 +213,7 @@ def test_what_agents_learn_of_others_is_charged(config: Path, estimator: str) ->
 
 
 def test_periodic_checkpoint_outlives_a_crash(config: Path, command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     straight = runner.run(long(config, out="straight"))
     chosen = long(config, **{"record.checkpoint": 20})
     with pytest.raises(RuntimeError, match="power"):
@@ -239,7 +239,7 @@ def test_clipped_entries_are_counted_and_said(config: Path, command: Command, de
 
 @pytest.mark.slow
 def test_clipped_entries_are_counted_across_a_stop(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     dpdc3 = {"algorithm.name": "dpdc3", "algorithm.compressor.name": "absolute", "algorithm.scale_decay": 0.5}
     straight = runner.run(long(config, out="straight", **dpdc3))
     chosen = long(config, **dpdc3)
@@ -249,7 +249,7 @@ def test_clipped_entries_are_counted_across_a_stop(config: Path, monkeypatch: py
 
 @pytest.mark.parametrize("program", ["/opt/venv/bin/decentral", str(Path(runner.__file__).parents[1] / "__main__.py")])
 def test_commands_can_be_pasted(config: Path, command: Command, monkeypatch: pytest.MonkeyPatch, program: str) -> None:
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     monkeypatch.setattr(printing.Printer, "progress", lambda *_: os.kill(os.getpid(), signal.SIGTERM))
     arguments = [
         "run",
@@ -294,7 +294,7 @@ def test_ranks_that_fail_together_write_one_whole_file(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", b"plain text", b"PK\x03\x04 cut off"])
 def test_a_damaged_checkpoint_is_named(config: Path, monkeypatch: pytest.MonkeyPatch, damage: bytes) -> None:
-    monkeypatch.setattr(runner.rounds.attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     chosen = long(config)
     runner.run(chosen, watch=Stops(100, signal.SIGTERM))
     next((chosen.folder / "checkpoint").iterdir()).write_bytes(damage)
@@ -414,7 +414,7 @@ def test_thousand_records_are_cheap(config: Path, monkeypatch: pytest.MonkeyPatc
         return rows
 
     monkeypatch.setattr(metrics.Metrics, "flush", counted)
-    monkeypatch.setattr(runner.rounds.attempt, "FLUSH", np.inf)  # a slow machine would also flush by the clock
+    monkeypatch.setattr(runner.running.attempt, "FLUSH", np.inf)  # a slow machine would also flush by the clock
     outcome = runner.run(experiment.load(config, ["graph.agents=10", "rounds=1000", "record.every=1"]))
     assert sum(batches) == len(trace(outcome.folder)) == 1001 and len(batches) < 50
 

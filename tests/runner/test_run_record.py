@@ -112,7 +112,11 @@ def test_no_source_file_reads_the_record_by_strings():
     places = []
     for path in (ROOT / "decentral").rglob("*.py"):
         text = path.read_text(encoding="utf-8")
-        is_definition = path.parent.name == "storage" and path.stem in ("run_record", "upgrade", "records")
+        is_definition = path.parent.name in ("storage", "_compat") and path.stem in (
+            "run_record",
+            "run_records",
+            "records",
+        )
         if is_definition or not any(word in text for word in ("record", ".fact")):
             continue
         nodes = filter(goes_around_the_definition, ast.walk(ast.parse(text)))

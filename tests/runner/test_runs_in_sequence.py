@@ -13,7 +13,7 @@ import pytest
 import decentral
 from decentral.errors import RunWarning
 from decentral.runner import Silent
-from decentral.runner.rounds import user_log
+from decentral.runner.running import user_log
 from tests.documents.examples import ROOT, blocks
 
 JOB = {"graph": "ring:4", "problem": "quadratic", "algorithm": {"name": "extra", "step_size": 0.01}, "rounds": 10}

@@ -13,7 +13,7 @@ from decentral.errors import ConfigError, RunWarning
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import cache
 from decentral.registry.sources import code_files
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 from decentral.storage.records import read_best
 from tests.runner.histories import JOBS, Mishap, edited, run, write_job
 

@@ -8,7 +8,7 @@ from decentral.algorithms.schedule import Schedule
 from decentral.cli.preview import preview
 from decentral.cli.printing import Printer
 from decentral.errors import ConfigError
-from decentral.runner.rounds import recipe
+from decentral.runner.running import recipe
 from tests.runner.histories import JOBS, edited, run, write_job
 
 TRAINER = {"warm_up": "10%", "linear": "100%", "final": 0}

@@ -15,7 +15,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
 from decentral.runner.judging import target_checks
 from decentral.runner.judging.gradient_bound import GradientBound
-from decentral.runner.rounds import attempt
+from decentral.runner.running import attempt
 
 RNG = np.random.default_rng(1)
 LEVELS = RNG.choice(8, size=(2400, 5), p=0.5 ** np.arange(1, 9) / (1 - 0.5**8))

@@ -12,7 +12,7 @@ import pytest
 import decentral
 from decentral.errors import RunWarning
 from decentral.runner.progress import Silent
-from decentral.runner.rounds import user_log
+from decentral.runner.running import user_log
 
 JOB = {"graph": "ring:4", "problem": "quadratic", "algorithm": {"name": "extra", "step_size": 0.01}, "rounds": 40}
 
@@ -58,8 +58,8 @@ def test_a_function_may_be_bound_to_the_main_thread(run):
 def test_mlflow_has_the_same_active_run_as_the_script(tmp_path):
     (tmp_path / "tracking.py").write_text("def log(row):\n    import mlflow\n    mlflow.log_metric('k', row['round'])")
     script = f"""
-import decentral.runner.rounds.user_log
-decentral.runner.rounds.user_log.SILENCE = 200
+import decentral.runner.running.user_log
+decentral.runner.running.user_log.SILENCE = 200
 job = {JOB} | dict(record=dict(log="tracking.py:log", every=20), transport=dict(timeout=0))
 decentral.run(job)
 import mlflow

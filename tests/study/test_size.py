@@ -6,7 +6,7 @@ import pytest
 
 from decentral.errors import ConfigError
 from decentral.runner.resuming import changed_inputs
-from decentral.runner.rounds.attempt import Attempt
+from decentral.runner.running.attempt import Attempt
 from decentral.study import grid
 
 pytestmark = pytest.mark.core

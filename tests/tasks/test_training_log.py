@@ -22,7 +22,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.report import read_runs
 from decentral.report.drawing import plots
 from decentral.runner import Silent
-from decentral.runner.rounds.heartbeat import Heartbeat
+from decentral.runner.running.heartbeat import Heartbeat
 from decentral.storage.records import TRAINING, read_rows
 from tests.all_cases import long
 from tests.documents.examples import ROOT, blocks
@@ -260,8 +260,8 @@ def test_ranks_give_the_rows_of_one_process_without_meeting(name, tmp_path, monk
     meetings = []
     meet = Heartbeat.meet
     monkeypatch.setattr(Heartbeat, "meet", lambda *arguments: meetings.append(1) or meet(*arguments))
-    monkeypatch.setattr("decentral.runner.rounds.attempt.FLUSH", np.inf)
-    monkeypatch.setattr("decentral.runner.rounds.attempt.HEARTBEAT", 0.0)
+    monkeypatch.setattr("decentral.runner.running.attempt.FLUSH", np.inf)
+    monkeypatch.setattr("decentral.runner.running.attempt.HEARTBEAT", 0.0)
     method = {"name": name, "step_size": 0.01, "estimator": {"name": "sgd", "batch": 4}}
     if name == "lt-admm-cc-inner":
         method["delay"] = True

@@ -12,7 +12,7 @@ from safetensors.torch import load_file, save_file
 import decentral
 from decentral.errors import ConfigError, ProblemError, RunWarning
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.rounds import output
+from decentral.runner.running import output
 from tests.tasks import jobs
 
 SCRIPT = """

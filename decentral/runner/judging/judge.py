@@ -25,7 +25,7 @@ from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
 from decentral.runner.judging.target_checks import OF_WORST, TargetChecks
 from decentral.runner.outcome import Ending, Reason
-from decentral.runner.rounds.output import Output
+from decentral.runner.running.output import Output
 from decentral.storage import final
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause

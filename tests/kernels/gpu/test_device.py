@@ -457,7 +457,7 @@ def test_a_run_that_is_stopped_continues(cuda, tmp_path):
     whole = run_of(experiment(tmp_path / "whole", device="cuda"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            runner.rounds.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
+            runner.running.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
         )
         stopped = run_of(experiment(tmp_path, device="cuda"))
     assert stopped.status == "interrupted" and 0 < stopped.rounds < 30
@@ -483,7 +483,7 @@ def test_a_run_counts_what_it_clips(cuda, tmp_path):
     stopped = experiment(tmp_path, device="cuda", algorithm=table, record={"every": 5, "checkpoint": 20})
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            runner.rounds.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
+            runner.running.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
         )
         assert run_of(stopped).status == "interrupted"
     assert run_of(stopped, resume=True).record["saturated"] == one.record["saturated"]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from decentral.compressors.base import Compressor
-from decentral.runner.rounds.output import Output
+from decentral.runner.running.output import Output
 from decentral.storage.folder import write_text
 
 HOLD = Path("hold")

@@ -26,7 +26,7 @@ from decentral.runner.resuming.changed_inputs import origin
 from decentral.runner.resuming.checkpoint_choice import set_aside
 from decentral.runner.resuming.copies import Copies
 from decentral.runner.resuming.past import Past, take_over
-from decentral.runner.rounds.provenance import provenance
+from decentral.runner.running.provenance import provenance
 from decentral.state import Array, nbytes, rows
 from decentral.storage import attempts as kept_attempts
 from decentral.storage import final, formats, npz

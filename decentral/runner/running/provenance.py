@@ -22,7 +22,7 @@ from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.preparation import inputs
-from decentral.runner.rounds import recipe
+from decentral.runner.running import recipe
 from decentral.storage import formats
 from decentral.storage.folder import now
 from decentral.storage.recorder import bibtex, references

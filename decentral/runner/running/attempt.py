@@ -22,11 +22,11 @@ from decentral.runner.judging.judge import Judge
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.progress import Watch
 from decentral.runner.resuming.recovery import Left, OwnTraffic, Progress
-from decentral.runner.rounds.clock import Clock
-from decentral.runner.rounds.heartbeat import Heartbeat, News
-from decentral.runner.rounds.signals import Interrupts
-from decentral.runner.rounds.training_log import TrainingLog
-from decentral.runner.rounds.user_log import UserLog
+from decentral.runner.running.clock import Clock
+from decentral.runner.running.heartbeat import Heartbeat, News
+from decentral.runner.running.signals import Interrupts
+from decentral.runner.running.training_log import TrainingLog
+from decentral.runner.running.user_log import UserLog
 from decentral.state import Array, rows
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause, Rest
