@@ -157,10 +157,11 @@ def pull(known: Replicas, arcs: Arcs, dual: Array, b: Array, x: Array, mu: float
         columns: The columns to read and write. They begin with a block.
     """
     begin, end, _ = columns.indices(x.shape[1])
-    function = plain_pull
+    arguments = known.models, known.gains, *arcs, dual, b, x, mu, admm, known.exponents, begin, end
     if fused := kernels.training_of(x):
-        function = fused.inner_pull
-    function(known.models, known.gains, *arcs, dual, b, x, mu, admm, known.exponents, begin, end)
+        fused.inner_pull(*arguments)
+    else:
+        plain_pull(*arguments)
 
 
 def plain_pull(*arguments: Any) -> None:
