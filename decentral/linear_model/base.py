@@ -184,9 +184,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             warnings.warn(text, RunWarning, stacklevel=4)
         if solution.has_converged:
             return
-        remedy = "Increase max_iter"
-        if solution.rounds < self.max_iter:
-            remedy = "It has stopped falling: increase tol, or strengthen the penalty"
+        remedy = "Increase max_iter or tol"
         if sparse.is_sparse(share.X):
             remedy += ". Sparse columns are not preconditioned, so they should have similar magnitudes"
         warnings.warn(
