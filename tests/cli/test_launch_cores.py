@@ -1,7 +1,6 @@
 """`decentral launch` starts what plain mpirun starts, and leaves a rank its cores."""
 
 import os
-import shutil
 import subprocess
 import sys
 
@@ -10,8 +9,8 @@ import pytest
 from decentral.cli.launch.across_hosts import keepalive
 from decentral.cli.launch.parameters import given_parameters
 from decentral.launcher import launched
+from tests.support.mpirun import MPIRUN, PLAIN_MPIRUN
 
-MPIRUN = shutil.which("mpirun", path=os.path.dirname(sys.executable))
 pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
 COUNT = "import os; print('cores', len(os.sched_getaffinity(0)))"
 RUN = "import decentral; decentral.run(dict(algorithm='nids', graph='ring:3', problem='quadratic', rounds=2))"
@@ -40,7 +39,7 @@ def started(launcher, options, code, folder, **variables):
     ids=str,
 )
 def test_chosen_cores_are_those_of_plain_mpirun(options, variables, tmp_path):
-    plain, ours = (started(launcher, options, COUNT, tmp_path, **variables) for launcher in ([MPIRUN], LAUNCH))
+    plain, ours = (started(launcher, options, COUNT, tmp_path, **variables) for launcher in (PLAIN_MPIRUN, LAUNCH))
     assert (ours.returncode, ours.stdout) == (plain.returncode, plain.stdout), ours.stderr
 
 
@@ -51,7 +50,7 @@ def test_otherwise_a_rank_has_all_cores(options, tmp_path):
 
 @pytest.mark.parametrize("binding", ["hwthread", "none"])
 def test_a_rank_with_too_few_cores_says_so(binding, tmp_path):
-    done = started([MPIRUN], f"--bind-to {binding}", RUN, tmp_path, DECENTRAL_THREADS="2")
+    done = started(PLAIN_MPIRUN, f"--bind-to {binding}", RUN, tmp_path, DECENTRAL_THREADS="2")
     is_short = os.cpu_count() > 1 and (binding != "none" or len(os.sched_getaffinity(0)) == 1)
     assert done.returncode == 0 and ("has 2 threads, but is bound to 1 of" in done.stderr) == is_short
 

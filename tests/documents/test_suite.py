@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests import all_cases, times, warm_starts
-from tests.support.mpirun import MPIRUN
+from tests.support.mpirun import MPIRUN, PLAIN_MPIRUN, environment
 from tests.support.nested_pytest import run_pytest
 
 HANGING = """
@@ -51,6 +51,15 @@ def test_a_hanging_test_ends_the_job_and_is_named(tmp_path: Path) -> None:
     assert "FAILED test_sample.py::test_stuck[rank0of2-1] - it did not end within 1 s" in out, out
     assert "in test_stuck" in out
     assert "test_long" not in out
+
+
+@pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+def test_mpirun_starts_with_the_process_id_of_a_killed_one(tmp_path: Path) -> None:
+    leave_folder = 'mkdir "$TMPDIR/ompi.$$"; touch "$TMPDIR/ompi.$$/pmix.$(hostname -s).tool"; exec "$@"'
+    command = ["/bin/sh", "-c", leave_folder, "sh", *PLAIN_MPIRUN, "-n", "1", "echo", "started"]
+    variables = environment() | {"TMPDIR": str(tmp_path)}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60)
+    assert done.stdout == "started\n", done.stderr
 
 
 @pytest.mark.parametrize(

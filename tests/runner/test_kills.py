@@ -37,6 +37,8 @@ SETS += ["algorithm.compressor.name=quantize"]
 def test_killed_runs_go_on_to_the_same_bits(how, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On three ranks by themselves, under `mpirun.sh --restarts`; where there is no MPI, in one process with --resume."""
     monkeypatch.chdir(tmp_path)
+    # A killed mpirun leaves a folder there, which stops any later mpirun that gets the same process ID.
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     Path("small.toml").write_text(TEXT)
     straight = runner.run(experiment.load("small.toml", [*SETS, "out=straight"]))
     launcher = [] if MPIRUN is None else ["bash", str(SCRIPT), "--restarts", "1000", "-n", "3"]

@@ -32,7 +32,7 @@ from tests.all_cases import repetitions
 from tests.cases import ANYWHERE
 from tests.commands import TEXT
 from tests.support import hosts as emulated
-from tests.support.mpirun import MPIRUN, RUN, environment, mpirun
+from tests.support.mpirun import MPIRUN, PLAIN_MPIRUN, RUN, environment, mpirun
 from tests.support.processes import family
 from tests.support.watching import Watch, fail
 
@@ -183,7 +183,7 @@ def test_a_rank_is_killed(continues: bool, here: Path) -> None:
         "algorithm.step_size=0.4",
         *["transport.on_loss=continue"] * continues,
     ]
-    command = [str(MPIRUN), "--with-ft", "ulfm", "-n", "3", sys.executable, "-c", DIES, "run", "small.toml"]
+    command = [*PLAIN_MPIRUN, "--with-ft", "ulfm", "-n", "3", sys.executable, "-c", DIES, "run", "small.toml"]
     arguments = [part for key in sets for part in ("--set", key)]
     found = subprocess.run([*command, *arguments], env=environment(), capture_output=True, text=True, timeout=60)
     if not continues:
@@ -203,7 +203,7 @@ def test_more_ranks_than_agents_that_are_left(here: Path) -> None:
     sets = ["graph.agents=3", "algorithm.name=nids", "algorithm.step_size=0.4", "transport.on_loss=continue"]
     for program, rounds in (["-c", DIES], 60), (["-m", "decentral"], 90):
         command = [
-            str(MPIRUN),
+            *PLAIN_MPIRUN,
             "--with-ft",
             "ulfm",
             "-n",
@@ -244,7 +244,7 @@ BORDER = """if True:
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_a_rank_dies_when_another_has_begun_and_a_third_has_not(here: Path) -> None:
     sets = [*EASY, "rounds=20", "algorithm.name=nids", "algorithm.step_size=0.4", "transport.on_loss=continue"]
-    command = [str(MPIRUN), "--with-ft", "ulfm", "-n", "3", sys.executable, "-c", BORDER, "run", "small.toml"]
+    command = [*PLAIN_MPIRUN, "--with-ft", "ulfm", "-n", "3", sys.executable, "-c", BORDER, "run", "small.toml"]
     arguments = [part for key in sets for part in ("--set", key)]
     found = subprocess.run([*command, *arguments], env=environment(), capture_output=True, text=True, timeout=60)
     assert found.returncode == 0 and "rank 0 was lost in set-up; 2 continue, and no agent is lost" in found.stderr, (
@@ -266,7 +266,7 @@ EARLY = """if True:
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_a_rank_that_dies_before_mpi_starts_ends_all(here: Path) -> None:
     """The others would wait for it for ever."""
-    command = [str(MPIRUN), "--with-ft", "ulfm", "-n", "3", sys.executable, "-c", EARLY, "run", "small.toml"]
+    command = [*PLAIN_MPIRUN, "--with-ft", "ulfm", "-n", "3", sys.executable, "-c", EARLY, "run", "small.toml"]
     found = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60)
     assert (
         found.returncode == 1 and "died before MPI had started" in found.stderr and "Traceback" not in found.stderr
@@ -297,7 +297,7 @@ def _moment(folder: Path) -> str:
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_random_losses(here: Path) -> None:
     """One to three of eight ranks are killed, at random moments: each run ends, at the optimum of the agents that are left."""
-    _lose([str(MPIRUN), "--with-ft", "ulfm", "-n", "8"], environment(), hosts=0)
+    _lose([*PLAIN_MPIRUN, "--with-ft", "ulfm", "-n", "8"], environment(), hosts=0)
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")

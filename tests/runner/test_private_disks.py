@@ -18,7 +18,7 @@ from decentral.errors import ConfigError
 from decentral.storage.checkpoint import checkpoints, round_of
 from decentral.storage.records import read_final, read_rows, read_run_record
 from tests.support.hosts import NAME, lab, start
-from tests.support.mpirun import MPIRUN, environment, mpirun, pytestmark  # noqa: F401
+from tests.support.mpirun import PLAIN_MPIRUN, environment, mpirun, pytestmark  # noqa: F401
 
 COMMAND = (sys.executable, "-m", "decentral", "run", "job.toml", "--resume")
 CONVEX = """
@@ -163,7 +163,7 @@ def site_folders(names, job=OWN_DATA, config=TASK):
 def on_sites(names, *arguments):
     """Run Python in each of these folders, as one job."""
     programs = [[":", "-n", "1", "--wdir", str(Path(name).absolute()), sys.executable, *arguments] for name in names]
-    command = [MPIRUN, *sum(programs, [])[1:]]
+    command = [*PLAIN_MPIRUN, *sum(programs, [])[1:]]
     return subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=200)
 
 

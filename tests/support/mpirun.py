@@ -14,6 +14,8 @@ from decentral.neighborhood import launched
 
 MPIRUN = shutil.which("mpirun", path=os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", ""))))
 pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
+PLAIN_MPIRUN = ("/bin/sh", "-c", 'rm -rf "${TMPDIR:-/tmp}/ompi.$$"; exec "$@"', "sh", str(MPIRUN))
+"""The start of a command for mpirun. Open MPI fails if a killed mpirun with the same process ID has left its folder."""
 PERMISSIONS = {
     "OMPI_ALLOW_RUN_AS_ROOT": "1",
     "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
@@ -29,9 +31,7 @@ def environment() -> dict[str, str]:
 
 
 def start(ranks: int, *arguments: str) -> subprocess.Popen[str]:
-    # Open MPI does not start if a killed mpirun with the same process ID has left its folder.
-    clean_start = 'rm -rf "${TMPDIR:-/tmp}/ompi.$$"; exec "$@"'
-    command = ["/bin/sh", "-c", clean_start, "sh", str(MPIRUN), "-n", str(ranks), sys.executable, *arguments]
+    command = [*PLAIN_MPIRUN, "-n", str(ranks), sys.executable, *arguments]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment())
 
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.mpirun import MPIRUN, environment
+from tests.support.mpirun import PLAIN_MPIRUN, environment
 
 ROOT = Path(__file__).parents[2]
 
@@ -17,7 +17,7 @@ def run_pytest(folder: Path, text: str, *options: str, ranks: int = 1, prelude: 
     shutil.copy(ROOT / "tests" / "conftest.py", folder)
     (folder / "pytest.ini").touch()
     (folder / "test_sample.py").write_text(text)
-    launcher = [str(MPIRUN), "-n", str(ranks)] if ranks > 1 else []
+    launcher = [*PLAIN_MPIRUN, "-n", str(ranks)] if ranks > 1 else []
     command = [
         *launcher,
         sys.executable,

@@ -3,12 +3,12 @@
 import subprocess
 import sys
 
-from tests.support.mpirun import MPIRUN, environment
+from tests.support.mpirun import PLAIN_MPIRUN, environment
 
 LEVELS = ["multiple", "funneled"]
 
 
 def mpirun(level, *arguments, options=()):
-    command = [MPIRUN, *options, "-n", "3", sys.executable, *arguments]
+    command = [*PLAIN_MPIRUN, *options, "-n", "3", sys.executable, *arguments]
     variables = environment() | {"MPI4PY_RC_THREAD_LEVEL": level}
     return subprocess.run(command, env=variables, capture_output=True, text=True, timeout=200)
