@@ -65,6 +65,21 @@ def test_protocol(chosen, listed: str, default: str, mpi: str, expected: str) ->
 
 
 @pytest.mark.parametrize(
+    ("version", "device", "variables", "expected"),
+    [
+        ("5.0.2", "ch4:ucx,ofi", {}, "mpirun "),
+        ("5.0.2", "ch4:ucx", {"SLURM_JOB_NUM_NODES": "1"}, "srun "),
+        ("5.0.2", "ch4:ucx", {"DECENTRAL_SRUN_MPI": "pmi2"}, "srun "),
+        ("5.0.2", "ch4:ofi", {}, "srun "),
+        ("4.3.2", "ch4:ucx", {}, "srun "),
+    ],
+)
+def test_mpich_5_with_ucx_starts_its_own_ranks_on_several_nodes(chosen, version, device, variables, expected) -> None:
+    details = f"{MPICH}:\n  Version:  {version}\n  Configure options:  --with-device={device} --with-ucx=/usr"
+    assert chosen("run a.toml", mpi=details, **{"SLURM_JOB_NUM_NODES": "2"} | variables).startswith(expected)
+
+
+@pytest.mark.parametrize(
     ("mpi", "library", "expected"),
     [(INTEL, "/lib/libpmix.so", "pmix"), (INTEL, "/opt/pmix/libpmi2.so", "pmi2"), (MPICH, "/lib/libpmix.so", "pmi2")],
 )

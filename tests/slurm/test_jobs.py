@@ -25,6 +25,7 @@ from tests.slurm.cluster import Cluster, Job, obstacle, pmix_folder, wait_for
 pytestmark = pytest.mark.slurm
 SCRIPT = Path(__file__).parents[2] / "launch" / "slurm.sh"
 TWO_NODES = ("--nodes=2", "--ntasks=2", "--time=5")
+ONE_NODE = ("--nodes=1", "--ntasks=2", "--time=5")
 CASES: dict[str, Callable[[User], None]] = {}
 
 
@@ -329,15 +330,22 @@ def check_sees_both_nodes(user: User) -> None:
     assert "started by srun" in job.log() and "node1, node2" in job.log(), job.log()
 
 
-def same_bits_with_srun(user: User) -> None:
-    job = user.submit(*TWO_NODES, "job.sh", "config.toml")
-    assert job.wait() == "COMPLETED" and "--mpi=pmi2" in job.log() and "2 ranks" in job.log(), job.log()
+def same_bits(user: User, nodes: tuple[str, ...] = TWO_NODES, launcher: str = "--mpi=pmi2") -> None:
+    job = user.submit(*nodes, "job.sh", "config.toml")
+    assert job.wait() == "COMPLETED" and launcher in job.log() and "2 ranks" in job.log(), job.log()
     assert user.models() == [undisturbed(user.colleague())]
 
 
 def from_a_step_with_pmix(user: User) -> None:
-    job = submit_from_a_step(user, (), *TWO_NODES, "job.sh", "config.toml", "--set", "rounds=5")
-    assert job.wait() == "COMPLETED" and "--mpi=pmi2" in job.log() and "2 MPI ranks" in job.log(), job.log()
+    for nodes, launcher in (ONE_NODE, "--mpi=pmi2"), (TWO_NODES, "with mpirun"):
+        job = submit_from_a_step(user, (), *nodes, "job.sh", "config.toml", "--set", "rounds=5", "--force")
+        assert job.wait() == "COMPLETED" and launcher in job.log() and "2 MPI ranks" in job.log(), job.log()
+
+
+def starts_with_a_used_heap(user: User) -> None:
+    for nodes in ONE_NODE, TWO_NODES:
+        job = user.submit(*nodes, "job.sh", "used_heap.py")
+        assert job.wait() == "COMPLETED" and job.log().count("one of 2 ranks") == 2, job.log()
 
 
 def with_the_library_of_pmix(user: User) -> None:
@@ -345,11 +353,12 @@ def with_the_library_of_pmix(user: User) -> None:
     assert job.wait() == "COMPLETED" and "--mpi=pmix" in job.log() and "node1, node2" in job.log(), job.log()
 
 
-def time_limit(user: User, options: tuple[str, ...], launcher: str) -> None:
-    job = user.hold(2, *TWO_NODES, "job.sh", *options, "config.toml")
+def time_limit(user: User, options: tuple[str, ...], launcher: str, nodes: tuple[str, ...] = TWO_NODES) -> None:
+    job = user.hold(2, *nodes, "job.sh", *options, "config.toml")
     user.shorten(job)
     assert job.wait() == "TIMEOUT" and f"with {launcher}" in job.log(), job.log()
-    assert sorted(user.ranks().values()) == ["node1", "node2"] and "stopped for the time limit" in job.log()
+    assert f"--nodes={len(set(user.ranks().values()))}" in nodes
+    assert "stopped for the time limit" in job.log()
     user.assert_stopped(job)
 
 
@@ -362,15 +371,16 @@ class Site(NamedTuple):
 
 SITES: dict[str, Site] = {}
 for name, site, function in [
-    ("mpich_by_default_none", Site("none", "mpich"), same_bits_with_srun),
-    ("mpich_by_default_pmix", Site("pmix", "mpich"), same_bits_with_srun),
+    ("mpich_by_default_none", Site("none", "mpich"), partial(same_bits, launcher="with mpirun")),
+    ("mpich_by_default_pmix", Site("pmix", "mpich"), partial(same_bits, nodes=ONE_NODE)),
+    ("mpich_used_heap", Site("pmix", "mpich"), starts_with_a_used_heap),
     ("mpich_from_another_step", Site("pmix", "mpich"), from_a_step_with_pmix),
-    ("intel_by_default_none", Site("none", "intel"), same_bits_with_srun),
-    ("intel_by_default_pmix", Site("pmix", "intel"), same_bits_with_srun),
+    ("intel_by_default_none", Site("none", "intel"), same_bits),
+    ("intel_by_default_pmix", Site("pmix", "intel"), same_bits),
     ("intel_with_libpmix", Site("none", "intel"), with_the_library_of_pmix),
-    ("mpich_limit_srun", Site("pmix", "mpich"), partial(time_limit, options=(), launcher="srun")),
+    ("mpich_limit_srun", Site("pmix", "mpich"), partial(time_limit, options=(), launcher="srun", nodes=ONE_NODE)),
     ("intel_limit_srun", Site("pmix", "intel"), partial(time_limit, options=(), launcher="srun")),
-    ("mpich_limit_hydra", Site("pmix", "mpich"), partial(time_limit, options=("-ppn", "1"), launcher="mpirun")),
+    ("mpich_limit_hydra", Site("pmix", "mpich"), partial(time_limit, options=(), launcher="mpirun")),
     ("intel_limit_hydra", Site("none", "intel"), partial(time_limit, options=("-ppn", "1"), launcher="mpiexec.hydra")),
 ]:
     CASES[name], SITES[name] = function, site

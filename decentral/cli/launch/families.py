@@ -54,6 +54,8 @@ class Installation:
     family: Family
     open_mpi_version: int = 0
     """The major version, or 0 for another family."""
+    overflows_pmi2: bool = False
+    """Whether MPI_Init may hang if `srun --mpi=pmi2` starts the ranks on several nodes."""
 
     def survives(self, request: Request) -> bool:
         """Whether the job would continue without ranks that die."""
@@ -82,10 +84,25 @@ def identify(path: str) -> Installation | None:
     answer = done.stdout + done.stderr
     if version := re.search(rb"\((?:Open MPI|OpenRTE)\) (\d+)", answer):
         return Installation(file, Family.OPEN_MPI, int(version[1]))
-    for text, family in {b"Intel(R) MPI": Family.INTEL, b"HYDRA": Family.HYDRA, b"Open MPI": Family.OPEN_MPI}.items():
-        if text in answer:
-            return Installation(file, family)
+    if b"Intel(R) MPI" in answer:
+        return Installation(file, Family.INTEL)
+    if b"HYDRA" in answer:
+        return Installation(file, Family.HYDRA, overflows_pmi2=_overflows_pmi2(answer))
+    if b"Open MPI" in answer:
+        return Installation(file, Family.OPEN_MPI)
     return Installation(file, Family.OTHER)
+
+
+def _overflows_pmi2(build_details: bytes) -> bool:
+    """Whether the output of Hydra's `--version` describes MPICH 5 or later with UCX.
+
+    That library sends other nodes 4,096 bytes for its address, including whatever follows the address on the heap.
+    Depending on these bytes, the message is too long for Slurm's plugin. Hydra accepts it.
+    """
+    version = re.search(rb"Version:\s+(\d+)", build_details)
+    if version is None or int(version[1]) < 5:
+        return False
+    return re.search(rb"--with-device=ch4:\S*ucx", build_details) is not None
 
 
 def mpirun(found: Installation | None, request: Request, path: str) -> Mpirun:
@@ -233,6 +250,8 @@ def _needed_protocol(found: Installation | None) -> str | None:
     # An MPI without an mpirun was built for the srun of its site.
     if default in listed and (found is None or default == "cray_shasta"):
         return default
+    if found is not None and found.overflows_pmi2 and slurm.nodes() > 1:
+        return None
     if "pmi2" in listed:
         return "pmi2"
     if found is None:
