@@ -281,6 +281,11 @@ AFTER = ("Agree", "Shrink")
 """These methods are valid on a revoked communicator."""
 NEWS = 1.0
 """After an error, a rank waits this many seconds for MPI to report that another rank has died."""
+FURTHER_DEATHS = 0.5
+"""The survivors wait this many seconds before `Shrink`, in which Open MPI 5.0.11 may crash if another rank dies.
+
+Ranks that die of the same cause, such as a lack of memory, do so in quick succession.
+"""
 
 
 def lost(error: BaseException) -> bool:
@@ -322,6 +327,7 @@ def shrink(comm: Watched, begun: bool) -> tuple[Watched, list[int], bool]:
     """
     small = comm
     while True:
+        time.sleep(FURTHER_DEATHS)
         small = small.Shrink()
         small.comm.Set_errhandler(MPI.ERRORS_RETURN)
         watch.use(small.comm)

@@ -197,6 +197,32 @@ def test_a_rank_is_killed(continues: bool, here: Path) -> None:
     assert x is not None and np.abs(x - solution([0, 1, 2], sets)).max() < 1e-10
 
 
+SECOND_DIES = """
+import signal
+from decentral import launcher
+from decentral.transport import mpi
+
+def shrink_and_die(*arguments, shrink=mpi.shrink):
+    signal.setitimer(signal.ITIMER_REAL, 0.2)  # SIGALRM ends the process.
+    return shrink(*arguments)
+
+if launcher.launched_rank() == 1:
+    mpi.shrink = shrink_and_die
+"""
+
+
+@pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+def test_ranks_that_die_in_quick_succession_are_removed_together(here: Path) -> None:
+    """Otherwise the second could die within MPI's Shrink, which can crash all survivors."""
+    sets = [*EASY, "rounds=600", "algorithm.name=nids", "algorithm.step_size=0.4", "transport.on_loss=continue"]
+    program = [sys.executable, "-c", SECOND_DIES + DIES, "run", "small.toml", *(f"--set={key}" for key in sets)]
+    command = [*PLAIN_MPIRUN, "--with-ft", "ulfm", "-n", "4", *program]
+    found = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60)
+    record = read_record(experiment.load("small.toml", sets).folder) or {}
+    assert record["status"] == "finished", found.stderr
+    assert [loss["ranks"] for loss in record["lost"]] == [[0, 1]], found.stderr
+
+
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_more_ranks_than_agents_that_are_left(here: Path) -> None:
     """A run that lost one goes on by the command that began it."""
