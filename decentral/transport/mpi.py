@@ -284,7 +284,7 @@ NEWS = 1.0
 FURTHER_DEATHS = 0.5
 """The survivors wait this many seconds before `Shrink`, in which Open MPI 5.0.11 may crash if another rank dies.
 
-Ranks that die of the same cause, such as a lack of memory, do so in quick succession.
+Ranks that die of the same cause, such as a lack of memory, may do so in quick succession.
 """
 
 
