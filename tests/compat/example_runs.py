@@ -28,6 +28,8 @@ FOUR_BITS = 'algorithm.compressor = "quantize:4"\n'
 TOP_K = 'algorithm.compressor = "top-k:4"\n'
 RAND_K = 'algorithm.compressor = "rand-k:6"\n'
 TABLE = 'data = { path = "wards.csv", label = "ill", scale = "standard", intercept = true }\n'
+WIDE = 'data = { path = "words.libsvm", intercept = "free", sparse = %s }\n'
+PRECONDITIONED = "problem.precondition = true\n"
 AUTO_ROUNDS = """rounds = "auto"
 graph.topology = "path:3"
 problem.l2 = 1e-3
@@ -48,6 +50,9 @@ METHODS = {
     "admm-rand-k": SHORT + IRIS + ADMM + RAND_K + "algorithm.dual_step = 0.04\n",
     "admm-free-intercept": SHORT + TABLE.replace("true", '"free"') + ADMM + EIGHT_BITS,
     "lead-svrg": SHORT + IRIS + LEAD + 'algorithm.estimator = { name = "svrg", batch = 2, every = 3 }\n',
+    "rotated": SHORT + TABLE.replace("true", '"free"') + PRECONDITIONED + ADMM + EIGHT_BITS,
+    "preconditioned-wide": SHORT + WIDE % "false" + PRECONDITIONED + LEAD,
+    "preconditioned-sparse": SHORT + WIDE % "true" + PRECONDITIONED + LEAD,
 }
 OTHERS = {
     "auto-rounds": AUTO_ROUNDS + TABLE + ADMM + FOUR_BITS + "published = true\n",
@@ -72,11 +77,22 @@ def write_table() -> None:
     Path("wards.csv").write_text("\n".join(lines) + "\n")
 
 
+def write_words() -> None:
+    """Write sparse samples with 600 features."""
+    lines = []
+    for row in range(30):
+        columns = sorted({1, 600, *(2 + row * step % 597 for step in (7, 31, 101))})
+        entries = " ".join(f"{column}:{1 + (row + column) % 4}" for column in columns)
+        lines.append(f"{(-1) ** (row // 2)} {entries}")
+    Path("words.libsvm").write_text("\n".join(lines) + "\n")
+
+
 def write_inputs() -> None:
     """Write the configurations, and copy the code of their tasks from an earlier release."""
     for name, text in (NETWORKS | METHODS | OTHERS).items():
         Path(f"{name}.toml").write_text(text)
     write_table()
+    write_words()
     earlier = unpacked("0.11.0") / "runs"
     for name in ("own.py", "units.py", "words.py"):
         shutil.copy2(earlier / name, name)

@@ -1,6 +1,7 @@
 """Write the archive and the interface list of the checked-out version, and add it to the table of commits."""
 
 import argparse
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -10,6 +11,7 @@ from pathlib import Path
 import decentral
 from tests.compat import archives
 from tests.compat.example_runs import write_runs
+from tests.compat.released_pickles import write_pickles
 from tests.compat.released_training import RESIZED, cases_of
 from tests.support.mpirun import mpirun
 
@@ -61,6 +63,10 @@ def main() -> None:
         Path("runs").mkdir()
         with chdir("runs"):
             write_runs()
+        Path("pickles").mkdir()
+        with chdir("pickles"):
+            write_pickles()
+            shutil.rmtree("results")
         archives.pack(Path(folder), version)
     archives.interface_path(version).write_text(items.lstrip(), encoding="utf-8")
     with archives.COMMITS.open("a") as table:
