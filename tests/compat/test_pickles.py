@@ -1,0 +1,60 @@
+"""The objects that each release has pickled load, and have the same values."""
+
+import json
+import pickle
+
+import numpy as np
+import pytest
+
+from tests.compat.archives import VERSIONS, unpacked, versions_since
+from tests.compat.released_pickles import table
+
+pytestmark = [pytest.mark.core, pytest.mark.filterwarnings("ignore:.* has moved to:DeprecationWarning")]
+
+
+def folder_of(release):
+    if release in versions_since("0.15.0"):
+        return unpacked(release) / "pickles"
+    return unpacked("earlier-pickles") / release
+
+
+def loaded(release, name):
+    return pickle.loads((folder_of(release) / f"{name}.pickle").read_bytes())
+
+
+def expected(release, name):
+    return json.loads((folder_of(release) / "expected.json").read_text())[name]
+
+
+@pytest.mark.parametrize("release", VERSIONS)
+def test_an_outcome_has_its_models_and_its_record(release):
+    outcome = loaded(release, "outcome")
+    assert (outcome.status, outcome.rounds, outcome.exit_status) == ("finished", 20, 0)
+    assert outcome.x.tolist() == expected(release, "x")
+    assert outcome.run_record.parameters["step_size"] == 0.1
+
+
+@pytest.mark.parametrize("release", VERSIONS)
+def test_an_experiment_has_its_folder(release):
+    assert loaded(release, "experiment").folder.name == expected(release, "folder")
+
+
+@pytest.mark.parametrize("release", versions_since("0.14.0"))
+def test_coefficients_have_their_names(release):
+    model = loaded(release, "coefficients")
+    assert len(model.names) == len(model.coef) == 10
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Trying to unpickle estimator")
+@pytest.mark.parametrize("release", versions_since("0.15.0"))
+def test_estimators_predict_and_fit_again(release):
+    pytest.importorskip("pandas", reason="pandas is not installed")
+    X, labels, amount = table()
+    ages = X[["age"]].to_numpy()
+    logistic, ridge, unfitted = (loaded(release, name) for name in ("logistic", "ridge", "unfitted"))
+    np.testing.assert_allclose(logistic.predict_proba(X), expected(release, "logistic"), rtol=1e-12)
+    np.testing.assert_allclose(ridge.predict(ages), expected(release, "ridge"), rtol=1e-12)
+    assert (unfitted.get_params()["C"], unfitted.get_params()["graph"]) == (0.5, "path")
+    np.testing.assert_allclose(unfitted.fit(X, labels).predict_proba(X), expected(release, "logistic"), atol=1e-5)
+    np.testing.assert_allclose(ridge.fit(ages, amount).predict(ages), expected(release, "ridge"), rtol=1e-5)
