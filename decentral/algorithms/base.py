@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import fields, replace
 from inspect import cleandoc
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, cast
 
 import numpy as np
 
@@ -49,6 +49,15 @@ MOMENTA = (0.0, 0.4, 0.6, 0.8, 0.9, 0.95)
 """The values of ``momentum`` that "auto" chooses from."""
 UNRELAXED = {"mixing_step": 1.0, "relaxation": 0.5}
 """The values of these fields above which a method is over-relaxed."""
+OVER_RELAXATION = 0.75
+"""The ``relaxation`` that saves the most rounds on a sparse graph."""
+
+
+class Fallback(NamedTuple):
+    """`values` are more robust than those that "auto" prefers, and `drawback` tells the user what they cost."""
+
+    values: dict[str, Any]
+    drawback: str
 
 
 class State(Protocol):
@@ -173,6 +182,23 @@ class Algorithm(Protocol):
         """Return ``dual_step`` divided by the largest that the search should try with these `facts`, or None for no limit."""
         return None
 
+    def over_relaxation(self, facts: Facts, rate: float) -> dict[str, float]:
+        """Return values for keys on "auto" that save rounds with local steps and nearly exact messages.
+
+        Only a run with ``rounds = "auto"`` asks for them. By default, an open ``relaxation`` gets 0.75.
+
+        Args:
+            facts: The constants of the problem and the graph.
+            rate: The share by which the error is expected to fall in a round.
+        """
+        if is_auto(self, "relaxation") and self.relaxed:
+            return {"relaxation": OVER_RELAXATION}
+        return {}
+
+    def fallback(self, facts: Facts) -> Fallback | None:
+        """Return other values for keys on "auto" that one restart of an unstable run tries, or None. `facts` are as in `tuned`."""
+        return None
+
     def tuned(self, facts: Facts) -> Algorithm:
         """Choose a value for each hyperparameter that is "auto". The step-size search starts from these values.
 
@@ -230,7 +256,7 @@ class Algorithm(Protocol):
         """
 
 
-OPTIONAL = ("optimizer_rule", "rescale", "check_mixing", "dual_step_excess")
+OPTIONAL = ("optimizer_rule", "rescale", "check_mixing", "dual_step_excess", "over_relaxation", "fallback")
 """The methods of `Algorithm` that any class gets, like its attributes."""
 
 

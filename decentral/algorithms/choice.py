@@ -15,6 +15,9 @@ class Source(StrEnum):
     PAPER = "paper"
     FORMULA = "formula"
     SEARCH = "search"
+    """A trial has run this value together with the other values of the run."""
+    DERIVED = "derived"
+    """A formula has computed it, or another value of the run, from the result of trials."""
     RESTART = "restart"
     CHECKPOINT = "checkpoint"
     TUNED = "tuned"
@@ -34,6 +37,7 @@ class Choice:
     Attributes:
         parameters: The method's scalar parameters, and the table of its compressor or estimator if that was chosen.
         origins: The origin of each key of [algorithm] that the method uses. The estimator's are dotted: "estimator.batch".
+        may_shorten_step: Whether a restart would have a smaller step_size.
     """
 
     parameters: dict[str, Any] = field(default_factory=dict)
@@ -43,6 +47,7 @@ class Choice:
     plan: str = ""
     is_rough: bool = False
     may_restart: bool = False
+    may_shorten_step: bool = False
     restarts_if_untrained: bool = False
     search_failed: bool = False
     forecast: str = ""

@@ -80,6 +80,7 @@ from decentral.algorithms.base import (
     Number,
     auto,
     departure_in,
+    is_auto,
 )
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
 from decentral.algorithms.compression_error import lag, late_share, variance
@@ -177,6 +178,11 @@ class LeadFamily(Algorithm):
     def needs_slow_reference(self: Any, facts: Facts) -> bool:
         """Return whether the formulas for a biased sparsifier apply. They were derived for the published dual update."""
         return self.has_published_dual_update and late_share(self.compressor, facts) is not None
+
+    def over_relaxation(self: Any, facts: Facts, rate: float) -> dict[str, float]:
+        if self.has_published_dual_update and is_auto(self, "mixing_step"):
+            return {"mixing_step": USUAL_MIXING / facts.beta_w}
+        return {}
 
     def tuned(self: Any, facts: Facts) -> Any:
         return replace(self, **formulas(self, facts))

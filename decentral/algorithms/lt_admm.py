@@ -15,8 +15,8 @@ Args:
     step_size: The step size γ, which must be positive.
     penalty: The ADMM penalty ρ > 0. Only the product β ρ matters.
     dual_step: The step size β > 0 of the correction. The paper's lemma requires c = τ β ρ l_u/2 to be below 1, where
-        l_u is the largest eigenvalue of the graph Laplacian Lap. The method is stable up to c = 4/3, and the formula
-        for "auto" gives c = 0.9.
+        l_u is the largest eigenvalue of the graph Laplacian Lap. With α = 1/2, the method is stable up to c = 4/3, and the
+        formula for "auto" gives c = 0.9. A larger α lowers that limit, most of all on a dense graph.
     relaxation: The relaxation α, in (0, 1]. It is 1/2 in the paper and by default, and "auto" searches it.
 
 State:
@@ -58,8 +58,21 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, ClassVar
 
+import numpy as np
+
 from decentral.algorithms.abilities import proximal_step
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departure_in
+from decentral.algorithms.base import (
+    AUTO,
+    LOCAL_STEPS,
+    OVER_RELAXATION,
+    PLAIN,
+    Algorithm,
+    Count,
+    Number,
+    auto,
+    departure_in,
+    is_auto,
+)
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
@@ -73,6 +86,8 @@ USUAL_C = 0.9
 """The default of c = τ β ρ l_u/2 without compression."""
 RELAXATION_MARGIN = 0.92
 """The share of the stability limit that `relaxation_limit` allows. It admits `USUAL_C` with α = 1 on a ring."""
+OSCILLATION_SHARES = ((0.0, 0.4), (0.8, 0.55))
+"""The rates of a slow and a fast run, and the share of the limit of τ β ρ d with which each needed the fewest rounds."""
 
 
 @dataclass
@@ -123,17 +138,42 @@ def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> N
     s.z += hood.spread((1 - ratio) * penalty * s.x)
 
 
-def relaxation_limit(method: Any, facts: Facts) -> float:
-    """Return the largest c that an over-relaxed method should have, or infinity if it is not over-relaxed.
+def stability_limit(method: Any, facts: Facts) -> float:
+    """Return a c below which the method is stable on a flat loss without compression. It is 4/3 for α = 1/2.
 
-    On a flat loss, an agent of degree d oscillates against its own edge variables once τ β ρ d reaches α/(2α − 1). Near that
-    limit the oscillation starts small and hardly decays, so that a short trial does not show it.
+    Near this limit, an oscillation starts small and hardly decays, so that a short trial does not show it.
     """
     alpha = auto(method.relaxation, 0.5)
-    if alpha <= 0.5 or not method.relaxed or not facts.degree_max:
+    if not method.relaxed or not facts.degree_max:
+        return 4 / 3
+    degree_share = (facts.degree_per_mass or facts.degree_max) / facts.l_u
+    if alpha <= 0.5:  # The eigenvector of l_u changes its sign in every round.
+        return 2 * (1 - alpha) / (alpha * (2 - alpha) + 2 * degree_share * (1 - 2 * alpha))
+    alternating = 2 / (1 + alpha)  # It does so first on a bipartite graph.
+    # An agent of degree d oscillates against its own edge variables once τ β ρ d reaches α/(2α − 1).
+    return min(alternating, alpha / (2 * alpha - 1) / (2 * degree_share))
+
+
+def relaxation_limit(method: Any, facts: Facts) -> float:
+    """Return the largest c that an over-relaxed method should have, or infinity if it is not over-relaxed."""
+    if auto(method.relaxation, 0.5) <= 0.5 or not method.relaxed or not facts.degree_max:
         return inf
-    degree = facts.degree_per_mass or facts.degree_max
-    return RELAXATION_MARGIN * alpha / (2 * alpha - 1) * facts.l_u / (2 * degree)
+    return RELAXATION_MARGIN * stability_limit(method, facts)
+
+
+def over_relaxation(method: Any, facts: Facts, rate: float) -> dict[str, float]:
+    """Return the largest α at which an agent's oscillation against its edge variables decays as fast as the error.
+
+    On a dense graph, τ β ρ d is nearly twice that of a ring. A smaller α then costs fewer rounds than a smaller β.
+    """
+    if not is_auto(method, "relaxation") or not method.relaxed:
+        return {}
+    tuned = method.tuned(facts)
+    own_weight = tuned.local_steps * tuned.dual_step * tuned.penalty * (facts.degree_per_mass or facts.degree_max)
+    share = float(np.interp(rate, *OSCILLATION_SHARES))
+    if own_weight <= share:
+        return {"relaxation": OVER_RELAXATION}
+    return {"relaxation": min(OVER_RELAXATION, own_weight / (2 * own_weight - share))}
 
 
 def coupling(method: Any, facts: Facts) -> float:
@@ -159,16 +199,20 @@ def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
 
 
 def check_c(method: Any, facts: Facts) -> list[str]:
-    """Return a warning if c = τ β ρ l_u/2 is at least 1, the bound of the paper. From 4/3 on, the edge variables are unstable."""
+    """Return a warning if c = τ β ρ l_u/2 reaches the `stability_limit`, or 1, which is the bound of the paper."""
     c = coupling(method, facts)
+    limit = stability_limit(method, facts)
     product = (
         f"{method.label}: local_steps·dual_step·penalty·l_u/2 = {c:.3g}, where l_u is the largest eigenvalue of the "
         "graph Laplacian"
     )
-    if c >= 4 / 3:
-        return [f"{product}. The stability limit is 4/3, so the run may diverge: reduce dual_step"]
+    stable_range = f"up to {limit:.3g}"
+    if method.relaxed and method.relaxation != 0.5:
+        stable_range += f" with relaxation = {method.relaxation:.3g} on this graph"
+    if c >= limit:
+        return [f"{product}. A flat loss is stable {stable_range}, so the run may diverge: reduce dual_step"]
     if c >= 1:
-        return [f"{product}. The paper proves convergence only below 1, but the stability limit is 4/3"]
+        return [f"{product}. The paper proves convergence only below 1, but a flat loss is stable {stable_range}"]
     return []
 
 
@@ -205,6 +249,9 @@ class LTADMM(Algorithm):
     def dual_step_excess(self, facts: Facts) -> float:
         """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
         return coupling(self, facts) / relaxation_limit(self, facts)
+
+    def over_relaxation(self, facts: Facts, rate: float) -> dict[str, float]:
+        return over_relaxation(self, facts, rate)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, hood.spread(self.penalty * x), oracle.init(x))

@@ -72,6 +72,7 @@ Args:
     edge_reference: The step size η_s of form A, which is 1 with "full" and η_x with "damped". Forms B to D always use η_x.
     edge_update: The update of form A or E, which is "zero-sum", "plain", or in form E "slow-dual". The default "auto"
         takes one whose corrections sum to zero if it is stable with the other values, and otherwise "plain".
+        If the run proves unstable all the same, a restart tries "plain".
 
 State:
     x (n, d): The models of the local agents.
@@ -117,10 +118,17 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Literal
 
 from decentral.algorithms import lt_admm_cc_values as values
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, departures
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Fallback, Number, departures
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm import coupling, edge_correction, local_training, relaxation_limit, rescale_edges
+from decentral.algorithms.lt_admm import (
+    coupling,
+    edge_correction,
+    local_training,
+    over_relaxation,
+    relaxation_limit,
+    rescale_edges,
+)
 from decentral.algorithms.lt_admm_cc_edges import State, add_to_edges, has_last_term, take_estimate, update_edges
 from decentral.algorithms.lt_admm_cc_variants import FormB, FormC, FormD, FormE, SlowDual, Sums
 from decentral.errors import ConfigError
@@ -238,6 +246,12 @@ class LTADMMCC(Algorithm):
     def dual_step_excess(self, facts: Facts) -> float:
         """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
         return coupling(self, facts) / relaxation_limit(self, facts)
+
+    def over_relaxation(self, facts: Facts, rate: float) -> dict[str, float]:
+        return over_relaxation(self, facts, rate)
+
+    def fallback(self, facts: Facts) -> Fallback | None:
+        return values.fallback(self, facts)
 
     @property
     def state(self) -> type:  # type: ignore[override]

@@ -7,7 +7,7 @@ from math import nan, sqrt
 from typing import Any, NamedTuple
 
 from decentral.algorithms import stability
-from decentral.algorithms.base import PLAIN, auto, is_auto
+from decentral.algorithms.base import PLAIN, Fallback, auto, is_auto
 from decentral.algorithms.checks import warn_unbiased
 from decentral.algorithms.compression_error import contraction, lag, variance
 from decentral.algorithms.facts import Facts, graph_facts
@@ -20,6 +20,10 @@ VARIANCE_LIMITS = {"A": 4 / 3, "B": 1.0}
 SLOW_DUAL_VARIANCE = 2.0
 """From this ω on, the slow dual update needs fewer rounds with rand-k than the zero-sum update."""
 ROUNDING = 1e-9
+MOVES_MEAN = (
+    "compression error moves the mean model, and the coefficients of one-hot or repeated columns can be off even at the "
+    "target"
+)
 
 
 class SlowValues(NamedTuple):
@@ -59,6 +63,13 @@ def chosen_update(method: Any, facts: Facts) -> str:
     if allows_last_term(method, facts.d) and _zero_sum_is_stable(method, facts):
         return "zero-sum"
     return "plain"
+
+
+def fallback(method: Any, facts: Facts) -> Fallback | None:
+    """The plain update tolerates larger step sizes, but differs from the others only if the messages are compressed."""
+    if method.edge_update != "auto" or method.form not in ("A", "E") or method.compressor.omega(facts.d) == 0:
+        return None
+    return Fallback({"edge_update": "plain"}, f'With edge_update = "plain", the {MOVES_MEAN}')
 
 
 def with_chosen_update(method: Any, hood: Neighborhood, d: int) -> Any:
@@ -213,8 +224,7 @@ def warn_of_plain_update(configured: Any, method: Any, facts: Facts) -> list[str
         remedy = 'use form = "E" with automatic step sizes'
     return [
         f'the zero-sum update of {method.label} can be unstable with these values, so the run has edge_update = "plain". '
-        "The compression error then moves the mean model, and the coefficients of one-hot or repeated columns can be off "
-        f"even at the target. If they matter, {remedy}"
+        f"The {MOVES_MEAN}. If they matter, {remedy}"
     ]
 
 

@@ -95,10 +95,10 @@ def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
     return RATE_MARGIN * LEARNING_RATES[best]
 
 
-def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> dict[str, Any]:
+def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> tuple[dict[str, Any], bool]:
     """Return values for all keys on "auto", from long trials that vary the keys of the plan. COLLECTIVE.
 
-    A key moves for as long as the score improves.
+    A key moves for as long as the score improves. The second result says whether a trial has run these values.
     """
     method: Any = setup.method
     names = list(plan.keys)
@@ -123,7 +123,7 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> dict[str, 
         factors[names[0]] /= c.STRONG_RESTART_DIVISOR
         best = score(factors, FAILED)
     if best == FAILED:
-        return {}
+        return {}, False
     for step_ratio, other_ratio in REFINING_MOVES:
         ratios = dict.fromkeys(names, other_ratio) | {STEP: step_ratio}
         moves = [(name, move) for name in names for move in (ratios[name], 1 / ratios[name])]
@@ -135,9 +135,10 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> dict[str, 
                 while (found := score(moved, best)).clearly_beats(best):
                     factors, best = moved, found
                     moved = factors | {name: factors[name] * move}
+    winner = dict(factors)
     if only_grows and best.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
         factors[STEP] = max(1.0, factors[STEP] / 2**0.5)
-    return open_values(method, _candidate(method, facts, factors))
+    return open_values(method, _candidate(method, facts, factors)), factors == winner
 
 
 def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:

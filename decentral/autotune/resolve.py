@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from itertools import islice
 from typing import Any
@@ -24,7 +25,7 @@ from decentral.algorithms.lt_admm_cc_values import warn_of_plain_update
 from decentral.autotune import climb, measured_error, modelled_choices, workload
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.plan import STEP, Goal
-from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
+from decentral.autotune.restarts import FORMULAS, Candidate, Ladder, Searches, candidates
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
@@ -37,6 +38,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.registry.sources import is_reference
 from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.run_record import AttemptEntry
 
 log = logs.Logger(__name__)
 COMPONENTS = ("compressor", "estimator")
@@ -79,7 +81,13 @@ class Draft:
         self.choice.parameters["estimator"] = table
 
 
-def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, restart: int) -> Setup:
+def resolve(
+    searches: Searches,
+    checkpoint: Checkpoint | None,
+    formulas: bool,
+    restart: int,
+    history: Sequence[AttemptEntry] = (),
+) -> Setup:
     """Return the setup with values in place of "auto", and with the record of that choice. COLLECTIVE.
 
     Args:
@@ -87,10 +95,12 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
         checkpoint: The checkpoint to resume from. Its values take precedence over a search.
         formulas: Whether to skip the search and use the default formulas of the method.
         restart: How many earlier attempts of the run have failed.
+        history: The attempts so far, if they are known.
     """
     facts = replace(searches.facts, published=searches.experiment.published)
     draft = Draft(replace(searches, facts=facts), facts, Choice(), {})
-    _choose(draft, checkpoint, formulas, restart)
+    failed = {entry.restart: entry.parameters for entry in history if entry.restart < restart and entry.parameters}
+    _choose(draft, checkpoint, formulas, restart, list(failed.values()))
     choice = draft.choice
     method = replace(draft.method, **_scalars(choice.parameters))
     setup = replace(
@@ -101,17 +111,25 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     return setup
 
 
-def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, restart: int) -> None:
+def _choose(
+    draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, restart: int, failed: list[dict[str, Any]]
+) -> None:
     e = draft.searches.experiment
     open_keys = [*open_choices(draft.method)]
     stored = kept_parameters(e, draft.method, checkpoint)
     _take_configuration(draft)
     _settle_snapshots(draft, stored)
     if checkpoint is not None and stored:
-        _take_checkpoint(draft, checkpoint, stored, open_keys, restart)
+        _take_checkpoint(draft, checkpoint, stored, open_keys)
+        ladder = Ladder(draft.method.fallback(draft.facts), failed, restart)
     else:
         _choose_compressor(draft)
         _measure(draft)
+        ladder = Ladder(draft.method.fallback(draft.facts), failed, restart)
+        origin = Origin(Source.RESTART, f"number {restart}, after an instability")
+        takes_fallback = ladder.has_untried_fallback and _is_turn_of_fallback(draft, ladder)
+        if takes_fallback:
+            draft.settle(ladder.fallback_values, *origin)
         if e.has_auto_rounds:
             _choose_work_of_round(draft, open_keys, only_formulas)
         else:
@@ -120,11 +138,22 @@ def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, re
             _settle_snapshots(draft, stored)  # The local steps are known now.
             if not only_formulas:
                 _search(draft)
-        if restart:
-            _restart(draft, restart)
+        if restart and not takes_fallback:
+            failed = failed or [dict(draft.choice.parameters)]
+            _restart(draft, ladder.step, origin)
+    if restart:
+        draft.choice.warnings.append(ladder.description(next(iter(failed), {}), draft.choice.parameters))
+    _mark_derived(draft)
     _drop_unused_keys(draft)
     _warn_of_snapshots(draft)
-    _allow_restart(draft, checkpoint, restart)
+    _allow_restart(draft, checkpoint, ladder)
+
+
+def _is_turn_of_fallback(draft: Draft, ladder: Ladder) -> bool:
+    """A fallback has drawbacks, so it comes last, unless the other restarts cannot shrink the step size. COLLECTIVE."""
+    if not ladder.failed:
+        return False
+    return not is_auto(draft.method, STEP) or not _can_shrink(draft, ladder)
 
 
 def _take_configuration(draft: Draft) -> None:
@@ -188,9 +217,7 @@ def _warn_of_snapshots(draft: Draft) -> None:
         )
 
 
-def _take_checkpoint(
-    draft: Draft, checkpoint: Checkpoint, stored: dict[str, Any], open_keys: list[str], restart: int
-) -> None:
+def _take_checkpoint(draft: Draft, checkpoint: Checkpoint, stored: dict[str, Any], open_keys: list[str]) -> None:
     """A resumed run keeps the values that it began with."""
     choice = draft.choice
     origin = Origin(Source.CHECKPOINT, f"of round {checkpoint.round}")
@@ -213,9 +240,6 @@ def _take_checkpoint(
     choice.expected = checkpoint.expected
     choice.is_rough = checkpoint.is_rough
     choice.plan = checkpoint.plan or "the values of the checkpoint"
-    if restart:
-        failed = next((attempt.parameters for attempt in checkpoint.attempts), {})
-        choice.warnings.append(describe(failed, choice.parameters))
 
 
 def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -> dict[str, Any]:
@@ -237,7 +261,7 @@ def _choose_compressor(draft: Draft) -> None:
     for line in report:
         log.info(f"compressor auto: {line}")
     draft.choice.compressor_report = report
-    draft.settle_compressor(table, Origin(Source.SEARCH, "the least measured time"))
+    draft.settle_compressor(table, Origin(Source.DERIVED, "the least time that trials predict"))
 
 
 def _measure(draft: Draft) -> None:
@@ -313,7 +337,9 @@ def _apply_formulas(draft: Draft, stored: dict[str, Any] | None = None) -> None:
     }
     for name, value in draft.formulas.items():
         is_replaced = value != getattr(method, name)
-        if is_auto(method, name) or (is_replaced and not searches.facts.published):
+        if name == STEP and is_auto(method, name) and searches.has_tried_smoothness:
+            choice.origins[name] = Origin(Source.DERIVED, "from short trials for the learning rate, with a margin")
+        elif is_auto(method, name) or (is_replaced and not searches.facts.published):
             choice.origins[name] = Origin(Source.FORMULA)
         elif is_replaced:  # The method itself follows `published`.
             choice.origins[name] = Origin(Source.PAPER)
@@ -349,14 +375,22 @@ def _take_candidate(draft: Draft, candidate: Candidate, origins: dict[str, Origi
     choice.is_rough = candidate.is_rough
 
 
-def _restart(draft: Draft, restart: int) -> None:
-    """Replace the step sizes of the first attempt by those of this restart."""
-    failed = dict(draft.choice.parameters)
-    *_, candidate = islice(candidates(draft.searches, draft.first, draft.formulas), restart + 1)
+def _restart(draft: Draft, step: int, origin: Origin) -> None:
+    """Replace the step sizes of the first attempt by those that are so many steps more careful."""
+    *_, candidate = islice(candidates(draft.searches, draft.first, draft.formulas), step + 1)
     numbers = {name: draft.formulas[name] for name in draft.first.numbers} | candidate.numbers
-    origin = Origin(Source.RESTART, f"number {restart}, after an instability")
     _take_candidate(draft, replace(candidate, numbers=numbers), dict.fromkeys(numbers, origin))
-    draft.choice.warnings.append(describe(failed, draft.choice.parameters))
+    draft.first = replace(draft.first, derivation="before the restart changed other values")
+
+
+def _mark_derived(draft: Draft) -> None:
+    """A value has the source "search" only if a trial has run it together with all other values of the run."""
+    if not draft.first.derivation:
+        return
+    origins = draft.choice.origins
+    for name, (source, detail) in origins.items():
+        if source is Source.SEARCH:
+            origins[name] = Origin(Source.DERIVED, f"from {detail}, {draft.first.derivation}")
 
 
 def _drop_unused_keys(draft: Draft) -> None:
@@ -369,14 +403,22 @@ def _drop_unused_keys(draft: Draft) -> None:
             choice.warnings.append(f"relaxation = {value:g} has no effect, because this form does not use it")
 
 
-def _allow_restart(draft: Draft, checkpoint: Checkpoint | None, restart: int) -> None:
+def _allow_restart(draft: Draft, checkpoint: Checkpoint | None, ladder: Ladder) -> None:
     """Decide whether this attempt has a successor. COLLECTIVE."""
     choice = draft.choice
-    plan = draft.searches.plan
-    choice.may_restart = restart < plan.restarts and _has_other_values(draft.searches, choice.parameters)
-    is_searched_network = math.isnan(draft.facts.L) and STEP in plan.keys
+    successor = ladder.after(choice.parameters)
+    is_last_resort = ladder.is_fallback(choice.parameters) and is_auto(draft.method, STEP)
+    can_shrink = not is_last_resort and _can_shrink(draft, successor)
+    choice.may_restart = can_shrink or successor.has_untried_fallback
+    choice.may_shorten_step = can_shrink and is_auto(draft.method, STEP)
+    is_searched_network = math.isnan(draft.facts.L) and STEP in draft.searches.plan.keys
     begins_untrained = _begins_untrained(draft.searches.experiment, checkpoint)
-    choice.restarts_if_untrained = choice.may_restart and is_searched_network and begins_untrained and restart == 0
+    choice.restarts_if_untrained = can_shrink and is_searched_network and begins_untrained and ladder.restart == 0
+
+
+def _can_shrink(draft: Draft, ladder: Ladder) -> bool:
+    """Whether this restart can have smaller step sizes than the last one that had. COLLECTIVE."""
+    return ladder.step <= draft.searches.plan.restarts and _has_other_values(draft.searches, ladder.last_step_sizes)
 
 
 def _has_other_values(searches: Searches, numbers: dict[str, Any]) -> bool:
@@ -385,7 +427,7 @@ def _has_other_values(searches: Searches, numbers: dict[str, Any]) -> bool:
         return True
     setup = searches.setup
     formulas = searches.ranks.share(lambda: _formulas(setup.method, searches.facts, str(setup.hood.dtype)))
-    return any(numbers[name] != value for name, value in formulas.items() if is_auto(setup.method, name))
+    return any(numbers.get(name) != value for name, value in formulas.items() if is_auto(setup.method, name))
 
 
 def _begins_untrained(e: Experiment, checkpoint: Checkpoint | None) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass
 from functools import cached_property
 from typing import Any
@@ -14,7 +14,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
-from decentral.algorithms.base import is_auto
+from decentral.algorithms.base import Fallback, is_auto
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, step_sizes
@@ -111,14 +111,17 @@ class Searches:
         plan = self.plan
         if found.remark and plan.fallback:
             plan = plan.fallback
-        return dict.fromkeys(plan.keys, Origin(Source.SEARCH, plan.summary))
+        origin = Origin(Source.SEARCH, plan.summary)
+        if found.derivation:
+            origin = Origin(Source.DERIVED, f"from {plan.summary}, {found.derivation}")
+        return dict.fromkeys(plan.keys, origin)
 
     def _search(self) -> Candidate:
         """Run the trials of the plan. COLLECTIVE."""
         if self.plan.place is Place.RANKS:
             scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
             with self.ranks.aborting(ProblemError, DivergedError):
-                return Candidate(climb.refine(self.setup, self.facts, scorer, self.plan))
+                return step_sizes.climbed(self.setup, self.facts, scorer, self.plan)
 
         def fields_of_best(losses: Losses) -> Any:
             best = step_sizes.choose(self.setup, self.facts, losses, self.experiment.target) or FORMULAS
@@ -178,6 +181,61 @@ class Searches:
         return with_mean_size(problem, setup.problem, every)
 
 
+@dataclass(frozen=True)
+class Ladder:
+    """The position of an attempt among the restarts of its run. One of them may try the method's `fallback`.
+
+    Attributes:
+        failed: The parameters of the earlier attempts. They are unknown if a program asks for a restart by its number.
+        restart: The number of this attempt, from 0.
+    """
+
+    fallback: Fallback | None
+    failed: Sequence[Mapping[str, Any]]
+    restart: int
+
+    @property
+    def fallback_values(self) -> dict[str, Any]:
+        if self.fallback is None:
+            return {}
+        return self.fallback.values
+
+    @property
+    def has_untried_fallback(self) -> bool:
+        if self.fallback is None or len(self.failed) < self.restart:
+            return False
+        return not any(map(self._has_fallback_values, self.failed))
+
+    @property
+    def step(self) -> int:
+        """The index of this attempt in `candidates`."""
+        return self.restart - sum(map(self.is_fallback, self.failed))
+
+    @property
+    def last_step_sizes(self) -> Mapping[str, Any]:
+        """The parameters of the last attempt that took one of the `candidates`."""
+        return [parameters for parameters in self.failed if not self.is_fallback(parameters)][-1]
+
+    def is_fallback(self, parameters: Mapping[str, Any]) -> bool:
+        """Whether an attempt has the values of the fallback, which the first one lacked."""
+        if not self.failed or self._has_fallback_values(self.failed[0]):
+            return False
+        return self._has_fallback_values(parameters)
+
+    def after(self, parameters: Mapping[str, Any]) -> Ladder:
+        """Return the position of the next attempt, if this one fails with these parameters."""
+        return Ladder(self.fallback, [*self.failed, parameters], self.restart + 1)
+
+    def description(self, first: Mapping[str, Any], now: Mapping[str, Any]) -> str:
+        """Return the warning for a run that has restarted."""
+        if self.fallback is not None and self.is_fallback(now):
+            return f"{describe(first, now)}. {self.fallback.drawback}"
+        return describe(first, now)
+
+    def _has_fallback_values(self, parameters: Mapping[str, Any]) -> bool:
+        return self.fallback_values.items() <= parameters.items()
+
+
 def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]) -> Iterator[Candidate]:
     """The step sizes of successive attempts: `first`, and then ever smaller ones.
 
@@ -228,6 +286,11 @@ def describe(first: Mapping[str, Any], now: Mapping[str, Any]) -> str:
         f"{name} = {value:.3g} in place of {first[name]:.3g}"
         for name, value in now.items()
         if isinstance(value, float) and isinstance(first.get(name), float) and value != first[name]
+    ]
+    changes += [
+        f'{name} = "{value}" in place of "{first[name]}"'
+        for name, value in now.items()
+        if isinstance(value, str) and value != first.get(name, value)
     ]
     values = ", ".join(changes) or "other values"
     return f"the automatically chosen step sizes failed, so the run restarted with {values}, from round 0"

@@ -17,7 +17,7 @@ from decentral.algorithms.base import PLAIN, UNRELAXED, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import grows
-from decentral.autotune.formulas import Formulas
+from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.score import RoundsNeeded, score
 from decentral.autotune.trial import Trials
 from decentral.errors import DecentralError
@@ -54,6 +54,11 @@ def biased_gossip(method: Any, d: int) -> bool:
     return bool(compressor.relative) and compressor.omega(d) is None and not method.common
 
 
+def is_nearly_exact(method: Any, d: int) -> bool:
+    """Whether a method compresses so finely that its trials can send whole vectors, which is faster."""
+    return 0 < (compressor_of(method).omega(d) or 0) <= c.NEGLIGIBLE_VARIANCE and not method.floor
+
+
 class Search:
     """The best candidate so far, and the moves that improve on it.
 
@@ -64,16 +69,18 @@ class Search:
         horizon: The maximum number of rounds of a trial.
         max_reference_step: The largest `reference_step` that is tried.
         bound: With stochastic gradients, a search on the noise-free surrogate, whose scores are lower bounds.
+        tried: The values of each trial that has converged.
     """
 
     def __init__(self, method: Any, facts: Facts, trials: Trials, max_reference_step: float = math.inf):
         self.method, self.facts, self.max_reference_step = method, facts, max_reference_step
-        self.compressed = compressor_of(method).name != "identity"
+        self.compressed = compressor_of(method).name != "identity" and not is_nearly_exact(method, facts.d)
         self.biased = biased_gossip(method, facts.d)
         self.fields = [name for name in c.FIELDS if is_auto(method, name)]
         self.scale: float = c.FIRST_SCALE
         self.factors: Factors = {}
         self.bound: Search | None = None
+        self.tried: list[dict[str, Any]] = []
         # These three go to `score`. An error floor appears too late to be extrapolated.
         self.seed, self.extrapolate, self.min_rounds = 1, not method.floor, 0.0
         self._forecasts: dict[int, float] = {}  # of the best candidate
@@ -161,6 +168,8 @@ class Search:
             extrapolate=self.extrapolate,
             min_rounds=self.min_rounds,
         )
+        if rounds < math.inf:
+            self.tried.append(open_values(self.method, method))
         if (
             lower_bound
             and scale <= c.FIRST_SCALE

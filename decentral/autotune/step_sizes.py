@@ -16,13 +16,13 @@ import bisect
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
-from decentral.autotune import checks, climb, error_floor, surrogate
+from decentral.autotune import checks, climb, error_floor, sampling_noise, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.climb import raced
 from decentral.autotune.formulas import Formulas, open_values
@@ -41,7 +41,7 @@ from decentral.autotune.plan import (
     seconds,
     tuned_steps,
 )
-from decentral.autotune.search import Search, biased_gossip
+from decentral.autotune.search import Search, biased_gossip, is_nearly_exact
 from decentral.autotune.served import Served, ServedOracle
 from decentral.autotune.surrogate import Losses, grad_norm_sq
 from decentral.autotune.trial import Budget, CountingOracle, Trials, gradient_price
@@ -89,6 +89,10 @@ SPARSE_STEP = 0.7
 """With a biased sparsifier, LEAD and CEDAS get this share of the step size that suits uncompressed messages."""
 LEAST_HORIZON = 150
 """The fewest rounds of a long trial that show an instability."""
+STABILITY_SHARE = 0.3
+"""A trial of `sampling_noise` may cost this share of the budget of a search."""
+WITH_MARGIN = "with a margin for what they are too short to show"
+FOR_MINIBATCHES = "adapted to the noise of minibatches"
 GRADIENT_OVERHEAD = 1.5e-4
 """Seconds of linear algebra around each gradient while the surrogate is built."""
 
@@ -103,6 +107,7 @@ class Candidate:
         to_target: The predicted rounds to reach the target, or None.
         is_rough: Whether the trials were too short to support these predictions, which then only rank candidates.
         remark: Why the fallback of the plan has decided, or "".
+        derivation: How the numbers follow from the trials, or "" if a trial has run them.
     """
 
     numbers: dict[str, Any]
@@ -110,12 +115,21 @@ class Candidate:
     to_target: float | None = None
     is_rough: bool = False
     remark: str = ""
+    derivation: str = ""
 
     def __getitem__(self, index: Any) -> Any:
         return (self.numbers, self.expected, self.to_target)[index]
 
     def __len__(self) -> int:
         return 3
+
+
+class Sampled(NamedTuple):
+    """A run with minibatches. `may_draw` says whether its plan lets trials draw them."""
+
+    facts: Facts
+    estimator: Any
+    may_draw: bool
 
 
 def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
@@ -178,7 +192,8 @@ def choose(
         plan = plan.fallback
         remark = "these trials were too short to tell, so the quadratic model decided"
     exact = replace(made, oracle=Oracle(made.problem, Full(), made.oracle.agents))
-    found = _by_trials(exact, replace(facts, estimator="full", batch=1), losses, target, plan, sampled=facts)
+    sampled = Sampled(facts, made.oracle.estimator, may_draw=bool(remark))
+    found = _by_trials(exact, replace(facts, estimator="full", batch=1), losses, target, plan, sampled)
     if found is None:
         return None
     return replace(found, remark=remark)
@@ -205,7 +220,8 @@ def _with_slow_reference(
     reference_rounds = c.DIGITS * math.log(10) / (2 * tuned.reference_step)
     expected = max(uncompressed.expected / SPARSE_STEP, reference_rounds)
     remark = "they could not reach the target, so the formulas for a sparsifier decided"
-    return Candidate(open_values(method, tuned), expected, is_rough=True, remark=remark)
+    numbers = open_values(method, tuned)
+    return Candidate(numbers, expected, is_rough=True, remark=remark, derivation="shortened for the sparsifier")
 
 
 def _by_climbing(made: Setup, facts: Facts, problem: Problem, plan: Plan) -> Candidate | None:
@@ -214,29 +230,36 @@ def _by_climbing(made: Setup, facts: Facts, problem: Problem, plan: Plan) -> Can
         return None
     hood = InProcess(made.graph, made.weights)
     alone = Setup(made.method, hood, Oracle(problem, made.oracle.estimator, hood.agents))
-    return Candidate(climb.refine(alone, facts, Scorer(alone, facts, problem, trains_on_all=True), plan))
+    return climbed(alone, facts, Scorer(alone, facts, problem, trains_on_all=True), plan)
+
+
+def climbed(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Candidate:
+    """Return the result of `climb.refine`. COLLECTIVE."""
+    numbers, was_tried = climb.refine(setup, facts, scorer, plan)
+    if was_tried:
+        return Candidate(numbers)
+    return Candidate(numbers, derivation=WITH_MARGIN)
 
 
 def _by_trials(
-    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], plan: Plan, sampled: Facts | None = None
+    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], plan: Plan, sampled: Sampled | None = None
 ) -> Candidate | None:
-    """Fit the surrogate and search. `sampled` has the facts of a run with minibatches, if exact gradients stand in."""
+    """Fit the surrogate and search. `sampled` describes a run with minibatches, if exact gradients stand in."""
     method: Any = made.method
     goal = plan.goal
     if goal in (Goal.FINAL_ERROR, Goal.STABILITY):
         target = _target_above_floor(target, goal, facts.mu)
     budget = Budget(seconds(facts.agents))
-    if 0 < (compressor_of(method).omega(facts.d) or 0) <= c.NEGLIGIBLE_VARIANCE and not method.floor:
-        method = replace(method, compressor=PLAIN)
+    as_sent = _as_sent(method, facts.d)
     agents, problem = np.arange(facts.agents), _reduced(made, facts, losses)
     gradient_at_zero = grad_norm_sq(problem, np.zeros(problem.d))
     if not gradient_at_zero > 0:  # runs start at the optimum
         return None
-    model, optimum, f_star = _on_surrogate(replace(made, method=method), facts, problem, target, budget)
+    model, optimum, f_star = _on_surrogate(replace(made, method=as_sent), facts, problem, target, budget)
 
-    def trials_on(real: Problem) -> Trials:
+    def trials_on(real: Problem, estimator: Any = made.oracle.estimator) -> Trials:
         kind = ServedOracle if isinstance(real, Served) else CountingOracle
-        oracle = kind(real, made.oracle.estimator, agents)
+        oracle = kind(real, estimator, agents)
         real_f_star = f_star if real is problem else None
         initial = gradient_at_zero if real_f_star is None else model.initial
         return replace(model, oracle=oracle, initial=initial, f_star=real_f_star, optimum=optimum)
@@ -250,7 +273,7 @@ def _by_trials(
     if plan.strategy is Strategy.GRID:
         real = trials if facts.stochastic else trials_on(problem)
         return _by_long_trials(made, facts, plan, real, model, surrogate_facts)
-    search = Search(method, surrogate_facts, trials, _max_reference_step(method, facts.d))
+    search = Search(method, surrogate_facts, trials, _max_reference_step(as_sent, facts.d))
     if trials.round_price == math.inf:  # not even the first round runs
         return None
     min_rounds = MIN_BUDGET_ROUNDS[facts.agents > c.FEW_AGENTS]
@@ -265,21 +288,44 @@ def _by_trials(
         _search_exact(search, trials_on(problem))
     if search.rounds == math.inf:
         return None
-    search.method = made.method  # with its own compressor
-    tuned = search.tuned(search.scale, search.factors)
+    found = _found(method, search.tuned(search.scale, search.factors), search.rounds, model)
+    if found.numbers not in search.tried:
+        found = replace(found, derivation=WITH_MARGIN)
+    has_all_samples = problem.sizes.mean() > 0.9 * facts.samples  # A subsample may lack the steepest ones.
     if sampled is not None:
-        noise = sampled.L_max
-        if problem.sizes.mean() > 0.9 * facts.samples:  # A subsample may lack the steepest samples.
+        noise = sampled.facts.L_max
+        if has_all_samples:
             noise = min(noise, surrogate.sample_curvature(problem, optimum))
-        return _with_noise(_found(method, tuned, search.rounds, model), tuned, sampled, noise)
+        found = _with_noise(found, replace(method, **found.numbers), sampled.facts, noise)
+        if has_all_samples and sampled.may_draw:
+            return _with_safe_step(found, method, sampled.facts, trials_on(problem, sampled.estimator))
+        return found
+    told = _if_telling(found, search)
+    if told and has_all_samples and facts.stochastic and not method.floor:
+        return _with_safe_step(told, method, facts, trials_on(problem))
+    return told
+
+
+def _as_sent(method: Any, d: int) -> Any:
+    """Return the method with the compressor that its trials use. Its formulas and limits remain those of its own."""
+    if is_nearly_exact(method, d):
+        return replace(method, compressor=PLAIN)
+    return method
+
+
+def _if_telling(found: Candidate, search: Search) -> Candidate | None:
+    """Return None if trials with minibatches were too short to decide. Otherwise note whether their forecast is rough."""
+    facts = search.facts
     reach = search.rounds / search.horizon
-    if not facts.stochastic or method.floor:
-        return _found(method, tuned, search.rounds, model, is_rough=reach > c.RELIABLE_FORECAST and not method.floor)
-    passes = search.horizon * local_steps_of(tuned) * facts.batch / facts.samples
-    has_stale_table = facts.estimator == "saga" and passes < TELLING_PASSES
+    if not facts.stochastic or search.method.floor:
+        return replace(found, is_rough=bool(reach > c.RELIABLE_FORECAST and not search.method.floor))
+    steps = local_steps_of(replace(search.method, **found.numbers))
+    has_stale_table = (
+        facts.estimator == "saga" and search.horizon * steps * facts.batch / facts.samples < TELLING_PASSES
+    )
     if reach > TELLING_FORECAST or (has_stale_table and reach > 1):
         return None
-    return _found(method, tuned, search.rounds, model, is_rough=reach > PRINTED_FORECAST)
+    return replace(found, is_rough=bool(reach > PRINTED_FORECAST))
 
 
 def _sampled_problem(method: Any, facts: Facts, plan: Plan, losses: Losses, reduced: Problem) -> Any:
@@ -309,7 +355,20 @@ def _with_noise(found: Candidate, tuned: Any, facts: Facts, sample_smoothness: f
     renewal = 0.0
     if facts.estimator == "saga":  # Each pass over its table lowers the error by a factor of e at most.
         renewal = c.DIGITS * math.log(10) * facts.samples / (local_steps_of(tuned) * facts.batch)
-    return Candidate(numbers, max(found.expected * slowdown, renewal), is_rough=True)
+    return Candidate(numbers, max(found.expected * slowdown, renewal), is_rough=True, derivation=FOR_MINIBATCHES)
+
+
+def _with_safe_step(found: Candidate, method: Any, facts: Facts, trials: Trials) -> Candidate:
+    """Shorten a step size that is near the limit of `sampling_noise`."""
+    assert found.expected is not None
+    if "step_size" not in found.numbers:
+        return found
+    tuned = replace(method, **found.numbers)
+    step_size = sampling_noise.safe_step_size(tuned, facts, trials, STABILITY_SHARE * seconds(facts.agents))
+    if step_size == tuned.step_size:
+        return found
+    expected = found.expected * tuned.step_size / step_size
+    return Candidate(found.numbers | {"step_size": step_size}, expected, is_rough=True, derivation=FOR_MINIBATCHES)
 
 
 @np.errstate(all="ignore")
@@ -377,10 +436,12 @@ def _by_long_trials(
         return replace(_found(method, method.tuned(facts), None, model), remark=remark)
     trials = real
     max_scale = math.inf
+    derivation = ""
     if plan.place is Place.SURROGATE:
         trials = model
         if facts.stochastic:  # The surrogate has no sampling noise, which limits the step size.
             max_scale = 1.0
+            derivation = "which have exact gradients in place of minibatches"
     horizon = min(max(affordable(trials), LEAST_HORIZON), plan.rounds)
     if goal is Goal.STABILITY:
         horizon = min(horizon, c.STABILITY_HORIZON)
@@ -397,9 +458,12 @@ def _by_long_trials(
         rounds = cost
         if cost > horizon:  # The best constant step size for T rounds is about log(T) / T.
             rounds, factors = run_rounds, search.slowed(factors, (horizon / run_rounds) ** 0.75)
+            derivation = "shortened for the length of the run"
     has_all_noise = trials is real and real.oracle.problem.sizes.mean() > 0.9 * facts.samples
     is_rough = cost > PRINTED_FORECAST * horizon or (facts.stochastic and not has_all_noise)
-    return replace(_found(made.method, search.tuned(factors), rounds, model, is_rough), remark=remark)
+    return replace(
+        _found(made.method, search.tuned(factors), rounds, model, is_rough), remark=remark, derivation=derivation
+    )
 
 
 def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:

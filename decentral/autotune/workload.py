@@ -30,7 +30,6 @@ from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lead import LeadFamily
 from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_values import dual_speed
 from decentral.autotune import step_sizes
@@ -49,8 +48,6 @@ from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5
 """The factor on (1). On our data sets, the fewest rounds lie between the factors 1 and 2."""
-RELAXATION, MIXING = 0.75, 1.8
-"""An over-relaxed `relaxation` of LT-ADMM, and `mixing_step` · λ_max(I − W) of LEAD or CEDAS. Each saves rounds."""
 LEAST_ROOM = 1 / 16
 RING_EIGENVALUE = 4 / 3
 """λ_max(I − W) of a ring. A matrix with a smaller one mixes more slowly, because the mixing step stays at most 1."""
@@ -167,7 +164,7 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
         batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
 
     # With exact gradients, a method's formulas make a round of the length 1/L.
-    over_relaxed = _over_relaxation(method, facts)
+    over_relaxed = _over_relaxation(replace(method, local_steps=steps), facts, rate)
     formulas = Formulas(replace(method, local_steps=steps, **over_relaxed), replace(facts, estimator="full"))
     tuned = formulas.tuned(scale=steps * step_size * facts.L)
     rounds = DIGITS * math.log(10) / (2 * rate)
@@ -220,17 +217,13 @@ def _has_compiled_steps(searches: Searches) -> bool:
     return has_kernel(oracle.problem, oracle.estimator)
 
 
-def _over_relaxation(method: Any, facts: Facts) -> dict[str, float]:
-    """Return the value that over-relaxes a method with local steps, if that key is open and the messages are nearly exact."""
+def _over_relaxation(method: Any, facts: Facts, rate: float) -> dict[str, float]:
+    """Return the values that over-relax a method with local steps, if the messages are nearly exact."""
     variance = compressor_of(method).omega(facts.d)
     if facts.published or not facts.edges or variance is None or variance > NEGLIGIBLE_VARIANCE:
         return {}
-    if is_auto(method, "relaxation") and method.relaxed:
-        return {"relaxation": RELAXATION}
-    is_plain_lead = isinstance(method, LeadFamily) and method.has_published_dual_update
-    if is_plain_lead and is_auto(method, "mixing_step"):
-        return {"mixing_step": MIXING / facts.beta_w}
-    return {}
+    values: dict[str, float] = method.over_relaxation(facts, rate)
+    return values
 
 
 def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
@@ -241,6 +234,8 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     if has_open_batch:
         searched = with_estimator(searches, {"name": "full"})
     found = searched.first()
+    if found and facts.stochastic and has_open_batch:
+        found = replace(found, derivation="with exact gradients, for which the batch is large enough")
     plan = searched.account(found)
     found = found or Candidate({})
     tuned = replace(Formulas(method, searched.facts).tuned(), **found.numbers)

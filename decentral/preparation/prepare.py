@@ -7,7 +7,7 @@ ranks have the same bits.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -47,6 +47,7 @@ from decentral.problems.pooled import with_mean_size
 from decentral.problems.reference import is_unique, optimum
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.run_record import AttemptEntry
 
 if TYPE_CHECKING:
     from decentral.transport.mpi import Comm
@@ -269,6 +270,7 @@ def complete(
     formulas: bool = False,
     restart: int = 0,
     searches: dict[str, Any] | None = None,
+    history: Sequence[AttemptEntry] = (),
 ) -> Setup:
     """Add the starting points, and values in place of "auto". COLLECTIVE.
 
@@ -277,10 +279,12 @@ def complete(
         formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
         restart: How often the run has diverged or stalled, and was restarted. Each count selects other step sizes for "auto".
         searches: A dictionary that keeps the results of step-size searches between the restarts.
+        history: The earlier attempts of the run.
     """
     e, ranks, setup = loaded.experiment, loaded.ranks, loaded.setup
     if checkpoint is not None:
         restart = restart or checkpoint.restart
+        history = history or checkpoint.attempts
     with host.single_threaded():
         if starts.is_file(e.x0) and checkpoint is None and not restart:  # A run that has begun keeps its start.
             ranks.share(lambda: starts.check_text(e.x0))
@@ -290,7 +294,7 @@ def complete(
         first = checkpoint.first if checkpoint is not None else 0
         _use(setup, resolved, e, first)
         results = _search_results(e, setup.method, loaded.cache, searches)
-        setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart)
+        setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart, history)
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
         if resolved.thins_out:

@@ -11,6 +11,7 @@ import pytest
 import decentral
 from decentral import algorithms, compressors, loop
 from decentral.algorithms.facts import Facts, graph_facts
+from decentral.algorithms.lt_admm import LTADMM, stability_limit
 from decentral.algorithms.stability import typical_variance
 from decentral.autotune.surrogate import ExactOracle
 from decentral.errors import NonFiniteError
@@ -180,3 +181,27 @@ def test_the_search_backs_off_from_the_limit_of_the_mixing(tmp_path):
         return decentral.run(experiment).rounds
 
     assert max(rounds(seed) for seed in range(3)) < 500
+
+
+def radius_of_lt_admm(graph, c, alpha):
+    """Return the spectral radius of a round on a flat loss, from the paper's equations in the variables (x, z)."""
+    arcs = [*graph.edges, *(edge[::-1] for edge in graph.edges)]
+    tails = np.eye(len(graph))[[i for i, _ in arcs]]
+    reverse = np.eye(len(arcs))[[arcs.index(arc[::-1]) for arc in arcs]]
+    beta = 2 * c / nx.laplacian_spectrum(graph).max()
+    x = np.hstack([np.eye(len(graph)) - beta * tails.T @ tails, beta * tails.T])
+    z = np.hstack([np.zeros_like(tails), np.eye(len(arcs))])
+    z = (1 - alpha) * z - alpha * reverse @ (z - 2 * tails @ x)
+    return abs(np.linalg.eigvals(np.vstack([x, z]))).max()
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("alpha", [0.2, 0.5, 0.6, 0.9])
+@pytest.mark.parametrize("name", ["ring", "clique", "star"])
+def test_lt_admm_is_stable_up_to_its_stated_limit(name, alpha):
+    graph, weights = GRAPHS[name]
+    facts = Facts(L=1.0, mu=0.0, L_max=1.0, d=1, samples=1, **graph_facts(hood_of(graph, weights)))
+    limit = stability_limit(LTADMM(relaxation=alpha), facts)
+    assert radius_of_lt_admm(graph, 0.99 * limit, alpha) < 1 + 1e-6
+    if name == "ring":
+        assert radius_of_lt_admm(graph, 1.01 * limit, alpha) > 1.001

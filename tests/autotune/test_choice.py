@@ -39,7 +39,7 @@ def test_show_and_the_record_give_every_value_its_source():
     experiment = job(algorithm="lead", mixing_step=0.8, max_rounds=20)
     record = decentral.run(experiment, watch=runner.Silent()).record
     found = sources(record)
-    expected = {"step_size": "search", "mixing_step": "given", "reference_step": "formula", "local_steps": "paper"}
+    expected = {"step_size": "derived", "mixing_step": "given", "reference_step": "formula", "local_steps": "paper"}
     expected |= {"compressor": "default", "estimator": "given", "estimator.batch": "formula"}
     assert expected.items() <= found.items()
     estimator_keys = {f"estimator.{key}" for key in record["parameters"]["estimator"]}

@@ -131,7 +131,9 @@ def test_ranks_choose_what_one_process_does_for_consensus():
 @pytest.mark.usefixtures("short_search")
 @pytest.mark.parametrize(("step_size", "attempts"), [(1e-9, 2), (0.1, 1)])
 def test_searched_values_that_leave_a_network_untrained_get_one_restart(step_size, attempts, monkeypatch, tmp_path):
-    monkeypatch.setattr("decentral.autotune.climb.refine", lambda *_: {"step_size": step_size, "mixing_step": 0.3})
+    monkeypatch.setattr(
+        "decentral.autotune.climb.refine", lambda *_: ({"step_size": step_size, "mixing_step": 0.3}, True)
+    )
     monkeypatch.setattr("decentral.runner.judging.final_checks.REFINING_ROUNDS", 60)
     table = on_sorted_labels(name="choco-sgd", compressor="top-k:20").table() | {"out": str(tmp_path)}
     outcome = decentral.run(decentral.parse(table), watch=decentral.runner.Silent(), try_remedies=False)

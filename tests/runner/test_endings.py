@@ -276,7 +276,7 @@ def test_the_best_attempt_survives_a_kill(monkeypatch, moment):
     experiment = job(step_size="auto", checkpoint=200)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         if moment == "between attempts":
-            patch.setattr(resolve, "describe", kill)
+            patch.setattr("decentral.autotune.restarts.describe", kill)
         elif moment == "in an attempt":
             patch.setattr(health.Solved, "check", kill_in_second_attempt)
         else:

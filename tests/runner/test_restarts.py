@@ -95,7 +95,7 @@ def test_a_run_that_is_stopped_before_it_begins_again_is_not_over(tmp_path, monk
 
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr("decentral.autotune.resolve.describe", interrupt)
+        patch.setattr("decentral.autotune.restarts.describe", interrupt)
         decentral.run(swinging(tmp_path), watch=runner.Silent())
     assert heard(swinging(tmp_path), resume=True)[0].status == "finished"
 

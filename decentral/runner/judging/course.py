@@ -100,7 +100,11 @@ class Course:
 
     @property
     def trend(self) -> Trend:
-        return self.errors.trend(self.error)
+        """A burst of noise may pass, so it counts as a cycle only if a restart would shorten the step size."""
+        trend = self.errors.trend(self.error)
+        if trend is Trend.FALLS and self.setup.choice.may_shorten_step and self.errors.keeps_its_range(self.error):
+            return Trend.CYCLES
+        return trend
 
     @property
     def is_unstable(self) -> bool:

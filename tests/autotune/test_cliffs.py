@@ -1,0 +1,120 @@
+"""Automatic values lie on no cliff: a slightly smaller one saves few rounds. Those called "search" ran in a trial."""
+
+import random
+from dataclasses import asdict
+
+import numpy as np
+import pytest
+
+import decentral
+from decentral.autotune import sampling_noise
+from decentral.autotune.own_models import Scorer
+from decentral.autotune.trial import Trials
+from decentral.preparation import cache
+
+TARGET = {"target": {"grad_norm_sq_worst": 1e-8}, "record": {"every": 4, "metrics": ["grad_norm_sq_worst"]}}
+EIGHT_BITS = {"name": "lt-admm-cc", "compressor": "quantize:8"}
+STEEP_SAMPLES = TARGET | {
+    "graph": "path:16",
+    "seed": 1,
+    "published": True,
+    "data": {"name": "breast-cancer", "split": "sorted"},
+    "l2": 0.01,
+    "rounds": 2000,
+}
+SAGA = {"name": "lt-admm-cc", "compressor": "quantize:4", "estimator": {"name": "saga", "batch": 4}}
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(cache, "_last", cache.Cache())
+
+
+def run(keys, algorithm):
+    return decentral.run(decentral.configure(**keys, algorithm=algorithm), try_remedies=False)
+
+
+def assert_no_cliff(keys, algorithm, key):
+    auto = run(keys, algorithm)
+    values = auto.record["parameters"]
+    smaller = run(keys | {"rounds": 2000}, values | {key: 0.8 * values[key]})
+    assert auto.status == "target" and len(auto.record["attempts"]) == 1
+    assert auto.rounds < 1.5 * smaller.rounds
+
+
+@pytest.mark.core
+def test_form_e_needs_fewer_rounds_on_a_denser_graph():
+    keys = {"problem": "quadratic", "rounds": "auto", "target": TARGET["target"]}
+    rounds = [run(keys | {"graph": graph}, EIGHT_BITS).rounds for graph in ("ring:16", "hypercube:16", "complete:16")]
+    assert rounds == sorted(rounds, reverse=True)
+    assert_no_cliff(keys | {"graph": "complete:16"}, EIGHT_BITS, "dual_step")
+
+
+def test_form_e_stays_below_its_limit_on_a_bipartite_graph():
+    rng = np.random.default_rng(4)
+    levels = (5, 8, 5, 16, 5, 7, 14, 6, 5, 2, 2, 2, 5, 40)
+    X = np.hstack([np.eye(k)[rng.choice(k, 2048, p=rng.dirichlet(np.full(k, 0.5)))] for k in levels])
+    scores = X @ rng.normal(size=X.shape[1]) + rng.logistic(size=len(X))
+    data = {"X": X, "y": scores > np.quantile(scores, 0.75), "split": "sorted", "scale": "none"}
+    keys = TARGET | {"graph": "torus:32", "seed": 4, "data": data, "l2": 0.01, "rounds": 1000}
+    assert_no_cliff(keys, EIGHT_BITS, "dual_step")
+
+
+def test_saga_stays_below_the_limit_of_its_steepest_samples():
+    assert_no_cliff(STEEP_SAMPLES, SAGA, "step_size")
+
+
+def test_a_run_whose_error_fluctuates_restarts(monkeypatch):
+    monkeypatch.setattr(sampling_noise, "safe_step_size", lambda *arguments: 0.19)
+    outcome = run(STEEP_SAMPLES, SAGA)
+    assert [attempt["reason"] for attempt in outcome.record["attempts"]] == ["stalled", "target_reached"]
+    assert "search" not in {source for source, *_ in outcome.record["sources"].values()}
+
+
+def drawn_keys(draw):
+    name = draw.choice(["lt-admm-cc", "lt-admm-cc", "lt-admm-cc", "lead", "cold", "d-psgd"])
+    algorithm = {"name": name, "estimator": draw.choice(["full", "full", "saga", "sgd"])}
+    if name != "d-psgd":
+        algorithm["compressor"] = draw.choice(["quantize:8", "quantize:8", "quantize:4", "top-k:3"])
+    keys = {
+        "graph": draw.choice(["ring:6", "complete:5", "path:12"]),
+        "data": {"name": "synthetic", "features": 6, "samples": 12},
+        "problem": {"l2": draw.choice([0.003, 0.1])},
+        "rounds": 400,
+        "target": {"grad_norm_sq": 1e-8},
+    }
+    if draw.random() < 0.2 and name != "d-psgd" and algorithm["estimator"] != "sgd":
+        keys["rounds"] = "auto"
+    elif draw.random() < 0.15 and name != "cold":
+        keys["problem"]["l1"] = 0.01
+    return keys | {"algorithm": algorithm}
+
+
+@pytest.mark.usefixtures("short_search")
+def test_a_searched_value_has_run_in_a_trial_with_all_other_values(monkeypatch):
+    tried = []
+    run_trial, score_trial = Trials.run, Scorer.score
+
+    def note_run(trials, method, count, *arguments, **options):
+        if count > 2:  # Two rounds only measure the price of one.
+            tried.append(asdict(method))
+        return run_trial(trials, method, count, *arguments, **options)
+
+    def note_score(scorer, method, *arguments, **options):
+        tried.append(asdict(method))
+        return score_trial(scorer, method, *arguments, **options)
+
+    monkeypatch.setattr(Trials, "run", note_run)
+    monkeypatch.setattr(Scorer, "score", note_score)
+    draw = random.Random(0)
+    seen = set()
+    for _ in range(30):
+        keys = drawn_keys(draw)
+        tried.clear()
+        cache._last = cache.Cache()
+        setup = decentral.setup(decentral.configure(**keys), optimum=False)
+        sources = {origin.source for origin in setup.choice.origins.values()}
+        assert "search" not in sources or asdict(setup.method) in tried, keys
+        seen |= sources
+    assert {"search", "derived"} <= seen
