@@ -47,11 +47,11 @@ def watts_strogatz(agents: int, neighbors: int = 4, p: float = 0.1, seed: int = 
     """
     import networkx as nx
 
-    whole("watts-strogatz", "neighbors", neighbors, 2, agents - 1)
+    whole("watts-strogatz", "neighbors", neighbors, 2, (agents - 1) // 2 * 2)
     if neighbors % 2:
         raise GraphError(
             f'topology "watts-strogatz": neighbors = {neighbors}; allowed: an even number; '
-            f"use {neighbors - 1}" + (f" or {neighbors + 1}" if neighbors + 1 < agents else "")
+            f"use {neighbors - 1} or {neighbors + 1}"
         )
     p = _real("watts-strogatz", "p", p, 1.0)
     return _connected(
@@ -101,5 +101,7 @@ def _real(family: str, name: str, value: Any, most: float) -> float:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if is_number and 0 <= value <= most:
         return float(value)
-    guess = f" (nearest: {0 if value < 0 else most:.4g})" if is_number and value == value else ""
+    guess = ""
+    if is_number and value > most:  # Below the range there is no guess, since 0 gives most families no edges.
+        guess = f" (nearest: {most:.4g})"
     raise GraphError(f'topology "{family}": {name} = {value!r}; allowed: a number from 0 to {most:.4g}{guess}')

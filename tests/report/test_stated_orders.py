@@ -120,7 +120,9 @@ def claim_of(names, is_all, count, among):
 
 def check_methods(text, truth, costs, seen):
     claims = {}
-    for names, words, is_all, count in re.findall(rf"{NAMES} needs? (the (?:least|fewest) [a-z, ]+?){SHARE}\.", text):
+    for names, words, is_all, count in re.findall(
+        rf"{NAMES} (?:each )?needs? (the (?:least|fewest) [a-z, ]+?){SHARE}\.", text
+    ):
         for cost in re.findall("time|bytes|rounds|gradients", words):
             claims[cost] = claim_of(names, is_all, count, contests(truth[cost], "graph"))
     assert set(claims) <= set(costs)
@@ -142,7 +144,7 @@ def check_graphs(text, truth, costs, seen):
     assert re.findall(r"By (\w+), the (?:best graph|runs do not decide between the graphs)", text) == costs[:2]
     for cost in costs[:2]:
         among, claim = contests(truth[cost], "method"), None
-        if found := re.search(rf"By {cost}, the best graphs? (?:is|are) {NAMES}{SHARE}", text):
+        if found := re.search(rf"By {cost}, the best graphs? (?:is|are) {NAMES}(?:, each)?{SHARE}", text):
             claim = claim_of(*found.groups(), among)
         check_lead(claim, among)
         seen["graph"] += bool(claim)

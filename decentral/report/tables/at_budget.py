@@ -24,6 +24,7 @@ from decentral.report.reading.tuned import how_tuned
 from decentral.report.reading.unrecorded import how_to_record
 from decentral.report.tables import columns
 from decentral.report.tables.columns import Cell, Column, Priority, Spread
+from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import Bounds, standing
 from decentral.report.tables.rows import SORTS, Row, quartiles, with_ratios
 from decentral.report.tables.verdict import by_setting, lead_in, share_of_settings
@@ -121,7 +122,7 @@ def _metric_column(rows: Sequence[Row], budget: Budget, metric: str, priority: P
     # A run that stops at a level of the metric shows only by how much its last round overshot.
     if not any(_stopped_at_target(run, budget) and metric in (run.run_record.target or {}) for run in runs):
         cells = _with_winners(
-            rows, [_with_bounds(row, cell, budget, metric) for row, cell in zip(rows, cells, strict=True)]
+            rows, [_with_bounds(row, cell, budget, metric) for row, cell in zip(rows, cells, strict=True)], metric
         )
     key = metric
     if metric in (*COSTS, "ratio", "best"):
@@ -142,12 +143,13 @@ def _with_bounds(row: Row, cell: Cell, budget: Budget, metric: str) -> Cell:
     return replace(cell, bounds=Bounds(-math.inf, math.inf))
 
 
-def _with_winners(rows: Sequence[Row], cells: Sequence[Cell]) -> list[Cell]:
+def _with_winners(rows: Sequence[Row], cells: Sequence[Cell], metric: str) -> list[Cell]:
     """Mark the best cells of each setting that has several."""
     marked = []
     for _, (*place,) in itertools.groupby(zip(rows, cells, strict=True), lambda pair: pair[0].group.place):
         best = standing({row.group.label: cell.bounds for row, cell in place if cell.bounds}, tie=0).best
-        marked += [replace(cell, is_best=len(place) > 1 and row.group.label in best) for row, cell in place]
+        is_ranked = len(place) > 1 and not differing_keys([row.group for row, _ in place], [metric])
+        marked += [replace(cell, is_best=is_ranked and row.group.label in best) for row, cell in place]
     return marked
 
 
@@ -292,13 +294,12 @@ def _ending(run: Run) -> str:
 
 def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
     """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if no setting has a winner."""
-    contests = by_setting(rows, [cell.bounds for cell in column.cells])
+    contests = by_setting(rows, [cell.bounds for cell in column.cells], [column.metric])
     lead = lead_in([standing(contest, tie=0) for contest in contests])
     if not lead.wins:
         return ""
-    verb, extreme = "has", "lowest"
-    if len(lead.names) > 1:
-        verb = "have"
+    verb = lead.verb("has", "have")
+    extreme = "lowest"
     if column.metric in rows[0].group.middle.maximize:
         extreme = "highest"
     return (

@@ -12,7 +12,7 @@ from decentral.report.reading.budget import END, Budget
 from decentral.report.reading.modelled_time import Network, on_network, timed
 from decentral.report.reading.runs import Run, Source, as_runs, cost_named, maximized, networks_of
 from decentral.report.reading.targets import chosen, shared_target, target_text, why_not, with_accuracy, with_curve
-from decentral.report.tables import at_budget
+from decentral.report.tables import at_budget, coordinates
 from decentral.report.tables.columns import Column, Priority, columns_to
 from decentral.report.tables.differences import Differences, differences
 from decentral.report.tables.notes import notes_on
@@ -153,6 +153,7 @@ def compared(
     rows = at_budget.rows_at(runs, budget, at_budget.metrics_of(runs, metrics), sort)
     columns = at_budget.columns_at(rows, budget, are_named=bool(metrics))
     notes = [*at_budget.notes_at(rows, budget, _main_metrics(columns)), *notes_on(rows, {})]
+    notes += coordinates.notes([row.group for row in rows], _main_metrics(columns))
     return Comparison(rows, columns, notes, runs, {}, budget)
 
 

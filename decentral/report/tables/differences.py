@@ -88,11 +88,12 @@ def differing_values(together: Sequence[Group]) -> dict[str, dict[Group, str]]:
     """Return the value in each row, for each key that differs between the rows and that their names do not show."""
     settings = {group: [_used_settings(run) for run in _started(group)] for group in together if _started(group)}
     keys = dict.fromkeys(key for of_runs in settings.values() for of_run in of_runs for key in of_run)
+    given = {key for group in settings for run in _started(group) for key in _given_keys(run)}
     found = {}
     for key in keys:
         texts = {group: _merged([one.get(key) for one in of_runs]) for group, of_runs in settings.items()}
         distinct = set(texts.values())
-        if key.startswith(("algorithm.", "problem.")) and key not in COLUMNS:
+        if key.startswith(("algorithm.", "problem.")) and key not in COLUMNS and key not in given:
             distinct.discard(ABSENT)  # Another method or problem has other keys.
         if len(distinct) > 1 and not _is_in_names(key, list(settings)):
             found[key] = texts
@@ -113,9 +114,16 @@ def chosen_by(run: Run) -> str:
                 sources[key] = recorded[0]
     main = sources.get("algorithm.step_size", ABSENT)
     if main not in (Source.GIVEN, ABSENT):
-        return main
+        sources = {key: source for key, source in sources.items() if source in (main, Source.GIVEN)}
     ways = sorted(set(sources.values()) - {Source.DEFAULT}, key=lambda way: (way != Source.GIVEN, way))
-    return ", ".join(ways) or ABSENT
+    return ", ".join(ways) or main
+
+
+def _given_keys(run: Run) -> set[str]:
+    """Return the keys of [algorithm] that the user has set. `tuned_values` shows those of a tuned run."""
+    if run.is_tuned or how_tuned(run).goal:
+        return set()
+    return {f"algorithm.{key}" for key, origin in run.run_record.sources.items() if origin[0] == Source.GIVEN}
 
 
 def _started(group: Group) -> list[Run]:
@@ -123,7 +131,7 @@ def _started(group: Group) -> list[Run]:
 
 
 def _used_settings(run: Run) -> dict[str, object]:
-    """Return the settings that decide a run's result, with the values that it took for "auto", but no step sizes."""
+    """Return the settings that decide a run's result, with the values that it took for "auto", but only given step sizes."""
     record = run.run_record
     settings: dict[str, object] = {"algorithm.estimator.name": "full", **PLAIN_VALUES}
     for key, value in run.settings.items():
@@ -142,7 +150,8 @@ def _used_settings(run: Run) -> dict[str, object]:
     for freedom, name in FREEDOMS.items():
         if freedom in (run.freedoms or ()):
             settings[name] = True
-    return {key: value for key, value in settings.items() if key not in NOT_COMPARED and not STEP.fullmatch(key)}
+    chosen_steps = {key for key in settings if STEP.fullmatch(key)} - _given_keys(run)
+    return {key: value for key, value in settings.items() if key not in NOT_COMPARED and key not in chosen_steps}
 
 
 def _unused_keys(run: Run) -> set[str]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from decentral.report.drawing.cost_plots import by_method_and_graph
-from decentral.report.reading.groups import listed
+from decentral.report.reading.groups import in_words, listed
 from decentral.report.tables.columns import Column
 from decentral.report.tables.comparison import Comparison
+from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import TIE, Standing, standing
+from decentral.report.tables.rows import Row
 from decentral.report.tables.verdict import NOUNS, Lead, lead_in, ranked_costs
 
 
@@ -43,8 +45,8 @@ def _standings(comparison: Comparison, column: Column) -> list[Standing]:
     contests = []
     for rows in by_method_and_graph(comparison.rows).values():
         communicating = {graph: row for graph, row in rows.items() if not row.group.middle.is_isolated}
-        contest = {graph: bounds for graph, row in communicating.items() if (bounds := results[row.group])}
-        if len(contest) > 1:
+        contest = {_name(graph, row): bounds for graph, row in communicating.items() if (bounds := results[row.group])}
+        if len(contest) > 1 and not differing_keys([row.group for row in rows.values()], comparison.metrics):
             contests.append(contest)
     if not any(bounds.has_value for contest in contests for bounds in contest.values()):
         return []
@@ -54,11 +56,22 @@ def _standings(comparison: Comparison, column: Column) -> list[Standing]:
     return [standing(contest, tie) for contest in contests]
 
 
+def _name(on_axis: str, row: Row) -> str:
+    """An axis names its key once, but in a sentence a value such as 0.5 needs it."""
+    settings = row.group.place | row.group.own
+    keys = [key for key in settings if key.startswith("graph.") and key != "graph.agents"]
+    if len(keys) == 1 and settings[keys[0]] is not None and "=" not in on_axis:
+        return in_words(keys[0], settings[keys[0]])
+    return on_axis
+
+
 def _sentence(noun: str, lead: Lead, worst: Sequence[str]) -> str:
     if not lead.wins:
         text = f"the runs do not decide between the graphs {listed(lead.names)}"
     elif len(lead.names) == 1:
         text = f"the best graph is {listed(lead.names)}{lead.share('for', 'methods')}"
+    elif lead.is_split:
+        text = f"the best graphs are {listed(lead.names)}, each{lead.share('for', 'methods')}"
     else:
         text = f"the best graphs are {listed(lead.names)}{lead.share('for', 'methods')}"
     if worst:

@@ -11,6 +11,7 @@ from decentral.report.note import Kind, Note
 from decentral.report.reading.groups import NAMED_VARIANTS, Group, listed, quoted
 from decentral.report.reading.runs import STUDY, Run, networks_of
 from decentral.report.reading.targets import direction_notes, resolution_notes, shared_target
+from decentral.report.tables import coordinates
 from decentral.report.tables.differences import ABSENT, TUNED, chosen_by, differences
 from decentral.report.tables.recorded import recorded_notes
 from decentral.report.tables.rows import Row
@@ -25,6 +26,8 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     notes = [Note("", line.removesuffix("."), kind=Kind.MARK) for line in footnotes(together)]
     notes += _networks([run for run in runs if run.rows])
     notes += _settings(together)
+    if to:
+        notes += coordinates.notes(together, list(to))
     if len(rows) > 1 and any(chosen_by(run) not in (TUNED, ABSENT) for run in runs if run.rows):
         notes.append(UNTUNED)
     notes += recorded_notes(rows, to)

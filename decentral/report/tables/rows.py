@@ -20,6 +20,7 @@ from decentral.report.reading.modelled_time import DEFAULT_T_C, DEFAULT_T_G
 from decentral.report.reading.runs import COSTS, Run, Source, as_runs, cost_named, networks_of
 from decentral.report.reading.targets import chosen, costs_in, finite, least_spent, median_best, spent
 from decentral.report.reading.unrecorded import has_only_start
+from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import Bounds, standing
 
 SORTS = (*COSTS, "bytes", "measured", "best", "study")
@@ -40,7 +41,8 @@ class Row:
         metrics: The metrics of the target.
         ratios: For each cost, the median divided by the smallest median among the rows with the same `Group.place`.
             A cost is missing if the row has no median of it, or that median is 0, or the times are of several networks.
-            All are missing if a row of that place `has_unknown_costs`, since it may be the cheapest.
+            All are missing if a row of that place `has_unknown_costs`, since it may be the cheapest, or if the
+            target has different coordinates in the rows of that place.
         least_costs: For each run, the lowest costs that it may need. They are below `costs` if the target was checked
             only in some rounds. For a run that missed the target, they are what it had spent.
         won: The costs in which the row is sure to be the cheapest of its place, or to tie with the cheapest.
@@ -267,6 +269,8 @@ def with_ratios(rows: Sequence[Row]) -> list[Row]:
 
 
 def _ranked(place: Sequence[Row], costs: Sequence[str]) -> list[Row]:
+    if differing_keys([row.group for row in place], place[0].metrics):
+        return [replace(row, ratios={}, ratio=None, won=frozenset()) for row in place]
     least, winners = {}, {}
     for cost in costs:
         results = {row.group.label: bounds for row in place if (bounds := row.bounds(cost))}

@@ -7,9 +7,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from decentral.report.reading.groups import listed, problem_text, quoted
+from decentral.report.reading.groups import Group, listed, problem_text, quoted
 from decentral.report.reading.runs import Run
 from decentral.report.reading.targets import target_text
+from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import TIE, Bounds, Standing, standing
 from decentral.report.tables.rows import Row, is_timed
 
@@ -28,12 +29,22 @@ class Lead:
         wins: How many contests each of them is sure to win.
         contests: How many there are.
         may_win_more: Whether one of them may win a further contest.
+        is_split: Whether they win different contests. Otherwise they tie in all that they win.
     """
 
     names: tuple[str, ...]
     wins: int
     contests: int
     may_win_more: bool = False
+    is_split: bool = False
+
+    def verb(self, singular: str, plural: str) -> str:
+        """Return the verb that follows the names."""
+        if self.is_split:
+            return f"each {plural}"
+        if len(self.names) > 1:
+            return plural
+        return singular
 
     def share(self, preposition: str, contests: str) -> str:
         """Return a text such as " on 3 of 5 graphs", or "" if there is only one contest."""
@@ -54,7 +65,8 @@ def lead_in(standings: Sequence[Standing]) -> Lead:
     most = max(wins.values())
     names = sorted(name for name, count in wins.items() if count == most)
     may_win_more = any(name in one.contenders and name not in one.best for one in standings for name in names)
-    return Lead(tuple(names), most, len(standings), may_win_more)
+    is_split = any(0 < len(set(names).intersection(one.best)) < len(names) for one in standings)
+    return Lead(tuple(names), most, len(standings), may_win_more, is_split)
 
 
 def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
@@ -102,9 +114,10 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     It is "" if there is nothing to compare, or no method reached the target.
     """
     costs = sorted(ranked_costs(rows), key=lambda cost: first not in (cost, NOUNS[cost]))
+    metrics = [metric for row in rows for metric in row.metrics]
     costs_by_lead: dict[Lead, list[str]] = {}
     for cost in costs:
-        contests = by_setting(rows, [row.bounds(cost) for row in rows])
+        contests = by_setting(rows, [row.bounds(cost) for row in rows], metrics)
         if any(bounds.has_value for contest in contests for bounds in contest.values()):
             lead = lead_in([standing(contest) for contest in contests])
             costs_by_lead.setdefault(lead, []).append(cost)
@@ -120,13 +133,16 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     return " ".join(sentences)
 
 
-def by_setting(rows: Sequence[Row], results: Sequence[Bounds | None]) -> list[dict[str, Bounds]]:
-    """Return the results by label for each setting that has several."""
-    contests: dict[str, dict[str, Bounds]] = {}
+def by_setting(
+    rows: Sequence[Row], results: Sequence[Bounds | None], metrics: Sequence[str]
+) -> list[dict[str, Bounds]]:
+    """Return the results by label for each setting that has several, and in which these metrics mean the same."""
+    contests: dict[str, dict[Group, Bounds]] = {}
     for row, bounds in zip(rows, results, strict=True):
         if bounds:
-            contests.setdefault(row.group.where, {})[row.group.label] = bounds
-    return [contest for contest in contests.values() if len(contest) > 1]
+            contests.setdefault(row.group.where, {})[row.group] = bounds
+    ranked = [contest for contest in contests.values() if len(contest) > 1 and not differing_keys(contest, metrics)]
+    return [{group.label: bounds for group, bounds in contest.items()} for contest in ranked]
 
 
 def share_of_settings(lead: Lead, rows: Sequence[Row]) -> str:
@@ -144,9 +160,7 @@ def _sentence(lead: Lead, costs: Sequence[str], rows: Sequence[Row], has_factor:
         amounts.append("the least time")
     if counts := [noun for noun in nouns if noun != "time"]:
         amounts.append(f"the fewest {listed(counts)}")
-    verb = "needs"
-    if len(lead.names) > 1:
-        verb = "need"
+    verb = lead.verb("needs", "need")
     text = f"{listed(lead.names)} {verb} {' and '.join(amounts)}{share_of_settings(lead, rows)}."
     if has_factor and len({row.group.where for row in rows}) == 1:
         text += _runner_up(rows, lead, costs[0])
@@ -178,6 +192,8 @@ def _runner_up(rows: Sequence[Row], lead: Lead, cost: str) -> str:
 def _fastest(rows: Sequence[Row]) -> list[str]:
     """Name the method and graph that reach the target soonest, if only the graph differs between the settings."""
     if {key.partition(".")[0] for row in rows for key in row.group.place} != {"graph"}:
+        return []
+    if differing_keys([row.group for row in rows], rows[0].metrics):
         return []
     results = {row.group.located: bounds for row in rows if (bounds := row.bounds("modelled"))}
     fastest = standing(results).best
