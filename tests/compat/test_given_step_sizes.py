@@ -9,10 +9,12 @@ import numpy as np
 import pytest
 
 import decentral
+from tests.compat import drawn_programs
 from tests.compat.archives import RELEASES, VERSIONS, unpacked
 from tests.support.released_runs import FirstRound, read_trace
 
 STRONG = [json.loads(line) for line in (RELEASES / "strong-compression.jsonl").read_text().splitlines()]
+DRAWN = [json.loads(line) for line in (RELEASES / "drawn-programs.jsonl").read_text().splitlines()]
 MORE_ROUNDS = 1.5
 """Another edge update has another noise, so a run may need this multiple of the recorded rounds."""
 LARGER_ERROR = 1.5
@@ -61,6 +63,13 @@ def test_a_run_with_strong_compression_reaches_its_target(run, tmp_path):
     rounds = round(MORE_ROUNDS * run["rounds"])
     parameters = {key: value for key, value in run["parameters"].items() if key != "edge_update"}
     assert run_with(run["configuration"], parameters, tmp_path, rounds=rounds).status == "target"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("run", DRAWN, ids=lambda run: f"{run['release']}-{run['seed']}")
+def test_a_drawn_program_that_gives_some_values_still_converges(run):
+    rounds, _ = drawn_programs.solve(run["configuration"], rounds=max(drawn_programs.ROUNDS, 3 * run["rounds"]))
+    assert rounds is not None and rounds <= 3 * run["rounds"]
 
 
 def test_a_stopped_run_that_names_the_default_update_of_0_14_is_continued(tmp_path, monkeypatch):
