@@ -90,6 +90,7 @@ setup(
         "networkx>=3.2",
         "scipy>=1.12",
         "msgspec>=0.22",
+        "narwhals>=2.0",
         "rich>=13",
         "shtab>=1.14",
         "threadpoolctl>=3",

@@ -7,6 +7,7 @@ import shlex
 import sys
 import traceback
 from collections.abc import Collection, Iterable, Sequence
+from enum import Enum, auto
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -51,6 +52,16 @@ class FormatError(ConfigError):
 
 class InputsChangedError(ConfigError):
     """A checkpoint of a run whose code, data or model were others."""
+
+
+class FolderError(ConfigError):
+    """A folder for results that cannot be written."""
+
+
+class AutoRoundsError(ConfigError):
+    """A configuration to which rounds = "auto" does not apply. `reason` says why, on the rank that has found it."""
+
+    reason = ""
 
 
 class GraphError(DecentralError):
@@ -249,6 +260,35 @@ def need(module: str, purpose: str, *, instead: str = "", error: type[DecentralE
 def rebuild_mpi4py() -> str:
     """The shell command that compiles mpi4py for the MPI on the PATH."""
     return install_command("--force-reinstall", "--no-cache-dir", "--no-binary", "mpi4py", "mpi4py")
+
+
+class Topic(Enum):
+    """What a warning is about, for callers that pass on only some."""
+
+    SPEED = auto()
+    """The run is slower or sends more than it could."""
+    RESTART = auto()
+    """An attempt has failed, and the next one solves the same problem as exactly."""
+    FOLDER = auto()
+    """The run folder, or what can be read from it."""
+    SAME_DATA = auto()
+    LABEL_CODINGS = auto()
+    IGNORED_AUTO = auto()
+
+
+class Notice(str):
+    """The text of a warning with its `topic`. `finding` is that text without any advice on configuration keys."""
+
+    topic: Topic
+    finding: str
+
+    @classmethod
+    def of(cls, topic: Topic, finding: str, advice: str = "") -> Notice:
+        """`advice` begins with its punctuation."""
+        warning = cls(finding + advice)
+        warning.topic = topic
+        warning.finding = finding
+        return warning
 
 
 class Advisory(str):

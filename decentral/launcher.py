@@ -200,10 +200,22 @@ def refuse_torchrun() -> None:
     if size > 1 and rank is not None and (is_foreign or "TORCHELASTIC_RUN_ID" in os.environ):
         refuse(
             f"this is one of {size} processes of torchrun or a similar launcher (WORLD_SIZE = {size}), and each would train "
-            f"alone: start the script with mpirun -n {size} python SCRIPT, with decentral launch -n {size} SCRIPT, or with srun. "
+            f"alone: start the script with mpirun -n {size} python -m mpi4py SCRIPT, with decentral launch -n {size} SCRIPT, or with srun. "
             "To keep torchrun, use DistributedDataParallel with decentral.torch.compress(model), which needs no MPI. "
             "If this process is meant to run alone, unset WORLD_SIZE",
             reports=not _number("LOCAL_RANK"),  # once per host, since each may have a log of its own
+        )
+
+
+def refuse_worker() -> None:
+    """Raise ConfigError in a worker process of a rank. It has inherited the launcher's variables, and would start MPI as that rank."""
+    from decentral.errors import ConfigError
+
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        raise ConfigError(
+            f"this is a worker process of rank {launched_rank()}, and only the ranks themselves can train together: "
+            "leave n_jobs unset in the function that started it, or make the call outside the pool of processes"
         )
 
 

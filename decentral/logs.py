@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from decentral.errors import RunWarning
+from decentral.errors import Notice, RunWarning
 
 Say = Callable[[str], None]
 """A user's callback. It receives each message as text; warnings start with "warning: "."""
@@ -44,7 +44,9 @@ class Logger(logging.LoggerAdapter):  # type: ignore[type-arg]
 
     def log(self, level: int, msg: object, *args: Any, **kwargs: Any) -> None:
         text, configured = str(msg) % args if args else str(msg), bool(logging.getLogger("decentral").handlers)
-        if level == logging.WARNING:
+        if level == logging.WARNING and isinstance(msg, Notice):
+            collect([msg])
+        elif level == logging.WARNING:
             collect([text])
         if _muted.get():
             return

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from itertools import islice
 from typing import Any
@@ -26,7 +26,7 @@ from decentral.autotune import climb, measured_error, modelled_choices, workload
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.plan import STEP, Goal
 from decentral.autotune.restarts import FORMULAS, Candidate, Ladder, Searches, candidates
-from decentral.errors import DivergedError, ProblemError
+from decentral.errors import DivergedError, Notice, ProblemError, Topic
 from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
 from decentral.estimators.svrg import SVRG
@@ -322,7 +322,7 @@ def _keep_default(draft: Draft, names: list[str], why: str) -> None:
 
 
 def _ignored_auto(values: dict[str, Any], why: str) -> str:
-    return f'using the default {_listed(values)} in place of "auto", because {why}'
+    return Notice.of(Topic.IGNORED_AUTO, f'using the default {_listed(values)} in place of "auto"', f", because {why}")
 
 
 def _apply_formulas(draft: Draft, stored: dict[str, Any] | None = None) -> None:
@@ -421,7 +421,7 @@ def _can_shrink(draft: Draft, ladder: Ladder) -> bool:
     return ladder.step <= draft.searches.plan.restarts and _has_other_values(draft.searches, ladder.last_step_sizes)
 
 
-def _has_other_values(searches: Searches, numbers: dict[str, Any]) -> bool:
+def _has_other_values(searches: Searches, numbers: Mapping[str, Any]) -> bool:
     """Whether a restart would change these values. Its last resort is the formulas. COLLECTIVE."""
     if searches.plan.fragile_key or searches.plan.finds_rate:
         return True
@@ -488,7 +488,7 @@ def _report(draft: Draft, seconds: float) -> None:
     run_rounds = draft.searches.setup.rounds
     done = f"step sizes chosen in {seconds:.1f} s"
     if not found.numbers:
-        draft.choice.warnings.append(_failure(method, has_target=bool(target)))
+        draft.choice.warnings.append(Notice.of(Topic.SPEED, _failure(method, has_target=bool(target))))
         return
     if found.expected is None or draft.facts.estimator == "sgd":
         log.info(f"{done}: they had the lowest error at the end of the trials")

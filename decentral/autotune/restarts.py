@@ -27,7 +27,7 @@ from decentral.autotune.step_sizes import Candidate
 from decentral.autotune.surrogate import Losses
 from decentral.autotune.trial import gradient_counts
 from decentral.data.lazy import Rows
-from decentral.errors import DivergedError, ProblemError
+from decentral.errors import DivergedError, Notice, ProblemError, Topic
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without_data
 from decentral.loop import Setup
@@ -230,7 +230,7 @@ class Ladder:
         """Return the warning for a run that has restarted."""
         if self.fallback is not None and self.is_fallback(now):
             return f"{describe(first, now)}. {self.fallback.drawback}"
-        return describe(first, now)
+        return Notice.of(Topic.RESTART, describe(first, now))
 
     def _has_fallback_values(self, parameters: Mapping[str, Any]) -> bool:
         return self.fallback_values.items() <= parameters.items()

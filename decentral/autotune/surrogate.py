@@ -256,7 +256,10 @@ def sample_curvature(problem: Any, x: Array) -> float:
     if not isinstance(problem, Logistic | Softmax):
         return math.inf
     errors = problem.coefficients(np.repeat(x[None], problem.n, axis=0))
-    doubt = np.abs(errors).reshape(len(errors), -1).max(axis=1).clip(max=0.5)
+    doubt = np.abs(errors).reshape(len(errors), -1).max(axis=1)
+    if problem.sample_weights is not None:
+        doubt = doubt / np.maximum(problem.sample_weights, 1e-30)
+    doubt = doubt.clip(max=0.5)
     curvatures = 4 * doubt * (1 - doubt) * problem.sample_smoothness() + problem.l2
     typical = np.square(curvatures).sum() / curvatures.sum()
     return float(max(curvatures.max() / 2, 1.5 * typical))
@@ -351,7 +354,10 @@ def subsample(problem: Any, every: int) -> Any:
         return problem
     rows = [np.arange(own.start, own.stop, every) for own in problem.slices()]
     kept = np.concatenate(rows)
-    fewer = replace(problem, X=problem.X[kept], y=problem.y[kept], ptr=np.cumsum([0, *map(len, rows)]))
+    samples = {"X": problem.X[kept], "y": problem.y[kept]}
+    if getattr(problem, "sample_weights", None) is not None:
+        samples["sample_weights"] = problem.sample_weights[kept]
+    fewer = replace(problem, ptr=np.cumsum([0, *map(len, rows)]), **samples)
     return with_mean_size(fewer, problem, every)
 
 

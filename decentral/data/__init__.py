@@ -17,6 +17,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
+from decentral.data import sample_weights
 from decentral.data.dataset import SCALES, Dataset, Raw, prepare, stored
 from decentral.data.nodes import Nodes, assigned
 from decentral.data.registry import RECIPES
@@ -63,6 +64,7 @@ OWN = {
         "reader",
         "labels",
         "test_labels",
+        "sample_weight",
     ),
 }
 
@@ -212,7 +214,8 @@ def _file(given: dict[str, Any], common: dict[str, Any], sparse: bool | None, no
     resolved: dict[str, str | int] = {"path": str(given["path"])}
     if isinstance(common.get("test"), str | Path):
         given["test"] = resolved["test"] = str(common.pop("test"))
-    raw = read_file(**given, sparse=sparse, nodes=nodes)
+    weights = given.pop(sample_weights.KEY, None)
+    raw = sample_weights.attached(read_file(**given, sparse=sparse, nodes=nodes), weights, str(given["path"]))
     by_name = False
     if nodes is not None:
         raw, by_name = assigned(raw, nodes, given.get("group"))

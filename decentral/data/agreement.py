@@ -201,17 +201,22 @@ def _union(lists: Iterable[list[Any]]) -> list[Any]:
     return sorted({spelled(value): value for values in reversed([*lists]) for value in values}.values())
 
 
-def _note_spellings(what: str, lists: list[list[Any]], sites: Sequence[Summary], notes: list[str]) -> None:
-    """Warn if sites spell a value differently, or if one site shares none of its values with the others."""
+def other_spelling(what: str, lists: list[list[Any]], sites: Sequence[Summary]) -> str:
+    """Return a warning if two sites spell one of their values differently, or ""."""
     seen: dict[str, tuple[str, str]] = {}
     for site, values in zip(sites, lists, strict=True):
         for value in map(str, values):
             other, path = seen.setdefault(gist(spelled(value)), (value, site["path"]))
             if spelled(other) != spelled(value) and path != site["path"]:
-                notes.append(
-                    f'{what} has "{other}" in {path} and "{value}" in {site["path"]}, which count as different'
-                )
-                return
+                return f'{what} has "{other}" in {path} and "{value}" in {site["path"]}, which count as different'
+    return ""
+
+
+def _note_spellings(what: str, lists: list[list[Any]], sites: Sequence[Summary], notes: list[str]) -> None:
+    """Warn if sites spell a value differently, or if one site shares none of its values with the others."""
+    if doubt := other_spelling(what, lists, sites):
+        notes.append(doubt)
+        return
     counts = Counter(spelled(value) for values in lists for value in values)
     alone = [i for i, values in enumerate(lists) if len(values) > 1 and all(counts[spelled(v)] == 1 for v in values)]
     if alone and isinstance(lists[0][0], str) and (len(alone) < len(sites) or len(sites) == 2):

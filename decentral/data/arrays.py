@@ -8,14 +8,14 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import byte_strings, lazy, masks, npz, sparse
+from decentral.data import byte_strings, lazy, masks, npz, sample_weights, sparse
 from decentral.data.dataset import Raw
 from decentral.errors import DataError
 from decentral.state import Array
 
 
 def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
-    """Convert the objects "X" and "y", and optionally "agent" and "group". Raises DataError.
+    """Convert the objects "X" and "y", and optionally "agent", "group" and "sample_weight". Raises DataError.
 
     With `on_demand`, a large dense X becomes `lazy.Rows`, which converts only the rows that are read.
     """
@@ -28,7 +28,7 @@ def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
     X = sparse.of_frame(objects["X"])
     names = [*getattr(X, "columns", ())]
     _check_numeric(X, names)
-    given = {key: as_array(values) for key, values in objects.items() if key not in ("X", "y")}
+    given = {key: as_array(values) for key, values in objects.items() if key not in ("X", "y", sample_weights.KEY)}
     given["y"] = as_labels(objects["y"], "data: y")
     for key, array in given.items():
         if sparse.is_sparse(array):
@@ -42,12 +42,15 @@ def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
     raw = checked(Raw(X, y, owner=given.get("agent"), group=given.get("group")), "data")
     if all(isinstance(name, str) for name in names) and len(set(names)) == len(names):
         raw.columns = tuple(names)
+    if sample_weights.KEY in objects:
+        raw.weights = sample_weights.checked(objects[sample_weights.KEY], len(y), f"data: {sample_weights.KEY}")
     return raw
 
 
 def by_name(raw: Raw) -> dict[str, Array]:
     """Return the arrays of an .npz file with these samples. `lazy.Rows` stay unread."""
     found = {**npz.arrays_of(raw.X), "y": raw.labels, "agent": raw.owner, "group": raw.group}
+    found[sample_weights.KEY] = raw.weights
     if raw.columns:
         found["columns"] = np.array(raw.columns)
     return {name: _in_c_order(array) for name, array in found.items() if array is not None}

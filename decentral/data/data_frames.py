@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from decentral.data import byte_strings, masks
+from decentral.data import byte_strings, masks, sample_weights, typed_columns
 from decentral.data.arrays import as_array, as_labels
-from decentral.data.columns import MISSING, NUMERIC, check_missing
+from decentral.data.columns import MISSING, NUMERIC, check_missing, too_many_values
 from decentral.data.frames import CHUNK, Frame
 from decentral.data.table import Row, Table, is_number
-from decentral.errors import DataError
+from decentral.errors import DataError, need
 from decentral.state import Array
 
 KEYS = ("label", "drop", "missing", "categorical")
@@ -110,6 +110,12 @@ def with_column(frame: Any, values: Any, key: str, name: str) -> tuple[Any, str]
     return frame.assign(**{name: column}), name
 
 
+def with_weights(frame: Any, weights: Any) -> tuple[Any, str]:
+    """Append the array data.sample_weight to a frame. Return the new frame, and the name of that column."""
+    key = sample_weights.KEY
+    return with_column(frame, sample_weights.checked(weights, len(frame), f"data: {key}"), key, key)
+
+
 def decoded(frame: Any, dropped: Collection[str]) -> Any:
     """Return the frame with text in place of the byte strings of the columns that are read."""
     frame = frame.copy(deep=False)
@@ -147,6 +153,49 @@ def numerals(column: Any) -> list[str]:
     if all(map(is_number, values)):
         return values
     return []
+
+
+def are_numbers_with_markers(values: Sequence[str]) -> bool:
+    """Whether the distinct values of a text column are plain numbers among a few other texts, such as "?"."""
+    numbers = sum(map(is_number, values))
+    return len(values) <= 2 * numbers < 2 * len(values)
+
+
+def plain_categories(frame: Any, table: Mapping[str, Any], others: Collection[Any]) -> list[str]:
+    """Return the text columns with values that a CSV file would refuse, such as "NA" or "36 months".
+
+    A frame has its own marker for a gap. Words stand for gaps only if data.missing says what to do with these.
+    """
+    from pandas.api.types import infer_dtype
+
+    refuses_gaps = table.get("missing", "refuse") == "refuse"
+    names = []
+    for name, (_, column) in zip(header_of(frame), frame.items(), strict=True):
+        if name in (*others, "agent") or column.dtype.kind != "O":
+            continue
+        values = list(column.dropna().unique())
+        if infer_dtype(values) != "string" or are_numbers_with_markers(values):
+            continue
+        words = [value for value in values if not is_number(value)]
+        has_gap_word = any(word.strip().lower() in MISSING for word in words)
+        has_units = 2 * sum(NUMERIC.match(word) is not None for word in words) >= len(values)
+        is_refused = (has_gap_word and refuses_gaps) or (has_units and not has_gap_word)
+        if is_refused and not too_many_values(len(values), len(frame)):
+            names.append(name)
+    return names
+
+
+def as_pandas(X: Any) -> Any:
+    """Return a frame of polars or pyarrow as one of pandas. Return anything else as it is."""
+    if not typed_columns.is_foreign_frame(X):
+        return X
+    columns = typed_columns.columns_of(X)
+    has_only_numbers = all(column.values.dtype.kind in "iufb" and not column.is_categorical for column in columns)
+    if has_only_numbers and all(isinstance(name, str) for name in X.columns):
+        return X  # polars names its columns as pandas does.
+    pandas = need("pandas", f"reading a {type(X).__name__}", error=DataError)
+    series = {column.name: pandas.Series(column.values).mask(column.is_null) for column in columns}
+    return pandas.DataFrame(series).astype({column.name: "category" for column in columns if column.is_categorical})
 
 
 def has_numbered_categories(column: Any) -> bool:

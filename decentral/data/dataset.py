@@ -76,6 +76,8 @@ class Dataset(Struct, frozen=True, eq=False):
     """A message that names the sites and their labels, if they seem to write the same classes differently."""
     from_floats: bool = False
     """Whether the classes are whole numbers that a user's function returned as floats."""
+    weights: Array | None = None
+    """(rows,) weight of each training row, from data.sample_weight."""
 
     @property
     def text(self) -> bool:
@@ -134,6 +136,7 @@ class Raw(Struct, eq=False):
         indexed: Whether X is one site's LibSVM text, whose column numbers are the indices as written.
         absent: The names in data.drop that one site's table lacks.
         known: For each entry of `inputs` that has a "mean", by its position, the number of cells that had a value.
+        weights: The weight of each row, if the source has any; see `sample_weights`.
     """
 
     X: Array
@@ -152,6 +155,7 @@ class Raw(Struct, eq=False):
     absent: tuple[str, ...] = ()
     known: dict[int, int] = field(default_factory=dict)
     from_floats: bool = False
+    weights: Array | None = None
 
 
 def stored(raw: Raw, wanted: bool | None, needs_dense: str, name: str) -> Raw:
@@ -226,7 +230,7 @@ def prepare(
     if selects:
         raw = replace(raw, X=sparse.taken(raw.X, keep))
         y = y[keep]
-    owner, group = (a if a is None else a[keep[:count]] for a in (raw.owner, raw.group))
+    owner, group, weights = (a if a is None else a[keep[:count]] for a in (raw.owner, raw.group, raw.weights))
     if len(names) == 2 and not raw.alphabet:
         y = 2.0 * y - 1.0
     features = _features(raw, scale, bool(intercept), count)
@@ -234,7 +238,7 @@ def prepare(
     if is_array and isinstance(X, lazy.Rows):
         limits.require(X.dtype.itemsize * X.size, "a scaled copy of the samples", "Keep a part of them with data.rows")
         X = scratch.loaded(X)
-    for array in (X, y, owner, group):
+    for array in (X, y, owner, group, weights):
         if isinstance(array, np.ndarray):
             array.setflags(write=False)
     found = {
@@ -243,6 +247,7 @@ def prepare(
         "classes": names,
         "owner": owner,
         "group": group,
+        "weights": weights,
         "unit": features.unit,
         "shift": features.shift,
         "size": features.size,

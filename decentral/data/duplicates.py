@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from decentral.errors import listed
+from decentral.errors import Notice, Topic, listed
 
 MOST_GROUPS = 5
-SAME_DATA = "have the same data"
 
 
 class Site(NamedTuple):
@@ -26,11 +25,11 @@ def warnings(sites: Iterable[Site], evidence: str) -> list[str]:
         if site.digest:
             groups.setdefault(site.digest, []).append(f"{site.agent} on {site.host}")
     found = [
-        f"agents {listed(group)} {SAME_DATA}, judging by {evidence}. "
-        "If each should have its own, check their files and the hosts on which they run"
+        f"agents {listed(group)} have the same data, judging by {evidence}"
         for group in groups.values()
         if len(group) > 1
     ]
+    advice = [". If each should have its own, check their files and the hosts on which they run"] * MOST_GROUPS
     if len(found) > MOST_GROUPS:
-        found[MOST_GROUPS - 1] += f". There are {len(found):,} such groups in all"
-    return found[:MOST_GROUPS]
+        advice[-1] += f". There are {len(found):,} such groups in all"
+    return [Notice.of(Topic.SAME_DATA, *texts) for texts in zip(found, advice, strict=False)]

@@ -467,7 +467,10 @@ def _joined(parts: list[Raw], paths: list[Path]) -> Raw:
     held = len(test.labels)
     owner, group = (a if a is None else np.concatenate((a, a[:1].repeat(held))) for a in (raw.owner, raw.group))
     X, labels = stacked((raw.X, test.X)), np.concatenate((raw.labels, test.labels))
-    return replace(raw, X=X, labels=labels, owner=owner, group=group, held=held)
+    weights = raw.weights
+    if weights is not None:  # Test rows are not weighted.
+        weights = np.append(weights, np.ones(held))
+    return replace(raw, X=X, labels=labels, owner=owner, group=group, held=held, weights=weights)
 
 
 def _libsvm(paths: list[Path], notes: list[str], sparse: bool | None, site: bool) -> Raw:

@@ -14,10 +14,11 @@ from decentral.errors import ConfigError, nearest
 from decentral.state import Array
 
 
-def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
+def encode(rows: Any, inputs: Sequence[dict[str, Any]], row_numbers: Sequence[int] = ()) -> Array:
     """Convert n table rows to a float array (n, features), as in training: categories to one-hot columns, booleans to 0 or 1.
 
     `inputs` has a dictionary for each column (`Dataset.inputs`). Missing cells are filled if those of the training column were.
+    `row_numbers` are those that an error message gives, if they do not count from 0.
 
     Raises:
         ConfigError: If the shape is not (n, len(inputs)), or a cell is not what its column holds: a category seen in
@@ -28,6 +29,7 @@ def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
         hint = ": for one row give [row]" if cells.shape == (len(inputs),) else ""
         raise ConfigError(f"rows of shape {cells.shape} were given, and the data had (rows, {len(inputs)}){hint}")
     parts, faults = [], []
+    row_numbers = row_numbers or range(len(cells))
     for number, (column, encoding) in enumerate(zip(cells.T, inputs, strict=True)):
         values = encoding.get("values", ())
         place = {_spelled(value): i for i, value in enumerate(values)}
@@ -57,7 +59,7 @@ def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
                     more = ", …" if len(values) > 20 else ""
                     allowed = f"one of {', '.join(values[:20])}{more}{nearest(text, values)}"
                 name = f'"{encoding["name"]}"' if encoding["name"] else number
-                faults.append(f'row {row}, column {name}: "{text}" is not {allowed}')
+                faults.append(f'row {row_numbers[row]}, column {name}: "{text}" is not {allowed}')
                 break
         parts.append(part)
     if faults:

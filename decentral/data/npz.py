@@ -42,7 +42,10 @@ def read(path: Path, on_demand: bool = False) -> Raw:
         if X is None:
             X = _matrix(path, arrays) if is_sparse else arrays["X"]
         owner, group = (arrays[name] if name in arrays else None for name in ("agent", "group"))
-        return Raw(X, arrays["y"], owner=owner, group=group, columns=_columns(arrays, X.shape))
+        raw = Raw(X, arrays["y"], owner=owner, group=group, columns=_columns(arrays, X.shape))
+        with suppress(KeyError, ValueError):  # Only data.sample_weight makes use of it.
+            raw.weights = arrays["sample_weight"]
+        return raw
 
 
 def read_pair(path: Path, labels: Path, on_demand: bool) -> Raw:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 
-from decentral.data import arrays, data_frames
+from decentral.data import arrays, data_frames, sample_weights
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
 from decentral.errors import DataError, unknown_key
+from decentral.state import Array
 
 EXAMPLE = 'data={"X": X, "y": y, "per_rank": True}'
 KEYS = (
@@ -25,6 +26,7 @@ KEYS = (
     "sparse",
     "test",
     "weighting",
+    sample_weights.KEY,
     *data_frames.KEYS,
 )
 
@@ -33,11 +35,12 @@ KEYS = (
 class RankSamples:
     """The user's objects. They are checked and hashed in each run, so that all ranks learn of an error or a change.
 
-    y is None if the frame X holds the labels.
+    y is None if the frame X holds the labels, and `weights` is None unless data.sample_weight was an array.
     """
 
     X: Any
     y: Any = None
+    weights: Any = None
 
     def read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None = None) -> Raw:
         """Read the samples of the agent with this name, by the keys of the table [data]. Raises DataError."""
@@ -75,13 +78,17 @@ class RankSamples:
 
     def _read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None) -> Raw:
         objects: dict[str, Any] | None = {"X": self.X, "y": self.y}
+        column = table.get(sample_weights.KEY)
         if data_frames.is_frame(self.X):
             objects = data_frames.as_arrays(self.X, self.y, table)
         if objects is None:
             return self._read_as_table(table, agent, nodes)
+        if self.weights is not None:
+            objects[sample_weights.KEY] = self.weights
         raw = arrays.checked_samples(objects, on_demand=True)
         if table.get("missing") == "fill":  # Another rank may have gaps in a column of True and False.
             raw.inputs = data_frames.boolean_inputs(objects["X"])
+        raw = sample_weights.attached(raw, column, name_of_share(agent))
         raw.regression = table.get("regression", False) or raw.labels.dtype.kind == "f"
         if raw.regression and not np.issubdtype(raw.labels.dtype, np.number):
             raise DataError(f"data: regression needs numbers as labels, and found {raw.labels[0]!r}")
@@ -100,14 +107,18 @@ class RankSamples:
         else:
             frame, label = data_frames.with_column(frame, self.y, "y", "y")
             frame[label] = frame[label].mask(frame[label].isin(["nan"]))  # what NumPy makes of NaN among text
+        column = table.get(sample_weights.KEY)
+        if self.weights is not None:
+            frame, column = data_frames.with_weights(frame, self.weights)
         header = data_frames.header_of(frame)
+        categorical += data_frames.plain_categories(frame, table, others=[label, *drop, *categorical])
         if label in header:
             position = header.index(label)
             if frame.dtypes.iloc[position] == np.bool_:  # the classes 0 and 1, as of an array
                 frame.isetitem(position, frame.iloc[:, position].to_numpy(int))
             elif data_frames.numerals(frame.iloc[:, position]):
                 categorical.append(label)
-        return read_site_table(
+        raw = read_site_table(
             data_frames.FrameTable(frame, name_of_share(agent)),
             label=label,
             drop=drop,
@@ -117,6 +128,21 @@ class RankSamples:
             nodes=nodes,
             may_name_agents=self.y is None,
         )
+        return sample_weights.attached(raw, column, name_of_share(agent))
+
+
+@dataclass(frozen=True)
+class DividedSamples(RankSamples):
+    """Arrays that a single process divides among several agents. `rows` has the rows of each, by its name."""
+
+    rows: Mapping[str, Array] = field(default_factory=dict)
+
+    def read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None = None) -> Raw:
+        own = self.rows[agent]
+        weights = self.weights
+        if weights is not None:
+            weights = weights[own]
+        return RankSamples(self.X[own], self.y[own], weights).read(table, agent, nodes)
 
 
 def name_of_share(agent: str) -> str:

@@ -7,7 +7,9 @@ import mmap
 import os
 import shutil
 import tempfile
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import ContextVar
 from typing import IO, Any
 
 import numpy as np
@@ -17,10 +19,27 @@ from decentral.data import lazy
 from decentral.state import Array
 
 log = logs.Logger(__name__)
+_may_use_files: ContextVar[bool] = ContextVar("may_use_files", default=True)
+
+
+@contextmanager
+def in_memory() -> Iterator[None]:
+    """Write nothing of single samples to a disk within this block: no temporary copy, and no checkpoint."""
+    token = _may_use_files.set(False)
+    try:
+        yield
+    finally:
+        _may_use_files.reset(token)
+
+
+def may_use_files() -> bool:
+    return _may_use_files.get()
 
 
 def require_space(size: int) -> None:
-    """Raise OSError if `size` bytes are more than half of the free space for temporary files."""
+    """Raise OSError if `size` bytes are more than half of the free space for temporary files, or none may be used."""
+    if not may_use_files():
+        raise OSError("the samples must stay in memory")
     if 2 * size > shutil.disk_usage(tempfile.gettempdir()).free:
         raise OSError(f"too little free space in {tempfile.gettempdir()}")
 
@@ -47,7 +66,7 @@ def new_file(size: int, cleanup: ExitStack) -> IO[bytes]:
 def zeros(shape: tuple[int, ...], dtype: Any) -> Array:
     """Like `numpy.zeros`, but a large array is in a file if there is space for it."""
     size = math.prod(shape) * np.dtype(dtype).itemsize
-    if size > lazy.SMALL:
+    if size > lazy.SMALL and may_use_files():
         try:
             with ExitStack() as cleanup:
                 return np.asarray(np.memmap(new_file(size, cleanup), dtype, "r+", shape=shape))

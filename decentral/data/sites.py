@@ -15,7 +15,18 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import agreement, data_frames, doubts, lazy, limits, pixels, rank_samples, scratch, sparse
+from decentral.data import (
+    agreement,
+    data_frames,
+    doubts,
+    lazy,
+    limits,
+    pixels,
+    rank_samples,
+    sample_weights,
+    scratch,
+    sparse,
+)
 from decentral.data.agreement import Summary, spelled
 from decentral.data.columns import TRUTH, same_code
 from decentral.data.dataset import (
@@ -35,13 +46,26 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
 from decentral.data.table import as_list, folded
-from decentral.errors import DataError, listed, unknown, unknown_key
+from decentral.errors import DataError, Notice, Topic, listed, unknown, unknown_key
 from decentral.logs import byte_text
 from decentral.state import Array
 
 READ = ("label", "group", "drop", "missing", "regression", "size", "categorical", "header", "sheet", "reader")
 """The keys of [data] that go to the reader of each file."""
-KEYS = (*READ, "name", *FILE_KEYS, "classes", "scale", "intercept", "sparse", "split", "weighting", "adopt", "fallback")
+KEYS = (
+    *READ,
+    "name",
+    *FILE_KEYS,
+    "classes",
+    "scale",
+    "intercept",
+    "sparse",
+    "split",
+    "weighting",
+    "adopt",
+    "fallback",
+    sample_weights.KEY,
+)
 REFUSED = {
     "public": "would share rows of one site with all sites",
     "adopt": "would move the rows of a lost site to the others",
@@ -207,8 +231,16 @@ def load(
         columns=_feature_names(inputs) if files[0]["layout"] == NAMED else (),
         inputs=tuple(inputs) if any(len(c) > 1 for c in inputs) else (),
         codings=codings,
+        weights=_training_weights(sites.values()),
     )
     return dataset, Shares(agents, test_rows, test.owner)
+
+
+def _training_weights(sites: Iterable[Site]) -> Array | None:
+    parts = [site.raw.weights[site.train] for site in sites if site.raw.weights is not None]
+    if not parts:
+        return None
+    return np.concatenate(parts)
 
 
 def _source(table: Mapping[str, Any]) -> str:
@@ -250,7 +282,7 @@ def _classes(labels: list[Summary], wanted: Sequence[Any] | None, notes: list[st
     """Return `Dataset.classes` and `Dataset.codings`, given the labels of all sites and data.classes."""
     classes, _ = _encode(np.array(agreement.labels(labels, notes)), wanted)
     if codings := doubts.codings({site["path"]: [*map(spelled, site["trained"])] for site in labels}):
-        notes.append(codings)
+        notes.append(Notice.of(Topic.LABEL_CODINGS, codings))
     return classes, codings
 
 
@@ -317,7 +349,8 @@ class Site:
         raw = self.raw
         if raw.columns or not is_per_rank(self.table):
             return [c["name"] for c in raw.inputs] or [*raw.columns]
-        return rank_samples.samples_of(self.table).header()
+        header = rank_samples.samples_of(self.table).header()
+        return [name for name in header if name != self.table.get(sample_weights.KEY)]
 
     def name_columns(self) -> None:
         """Have the numbered columns of a frame matched by their numbers, and not by position."""
@@ -346,6 +379,7 @@ class Site:
         else:
             own |= {plain(one) for one in spellings(table["path"], name)}
             raw = self._read_files(Nodes((*self.names.values(), *(own - {*map(plain, self.names.values())}))))
+            raw = sample_weights.attached(raw, table.get(sample_weights.KEY), self.path)
         count = len(raw.labels) - raw.held
         if raw.owner is not None:
             values = np.unique(raw.owner[:count]).tolist()

@@ -249,6 +249,16 @@ def partition(
     Returns:
         X, y and the offsets `ptr`. The i-th of `own_agents` has the rows ``ptr[i]:ptr[i + 1]``.
     """
+    rows, ptr = rows_of_agents(owner, own_agents, every)
+    X = lazy.in_blocks(dataset.X)  # Converting in blocks saves a copy of the share.
+    X = sparse.taken(X, rows) if in_file else lazy.taken(X, rows)
+    X = lazy.applied(X, lambda block: numbers(block, dataset.unit, dtype))
+    X = scratch.loaded(X) if in_file else lazy.loaded(X)
+    return X, dataset.y[rows], ptr
+
+
+def rows_of_agents(owner: Array, own_agents: Sequence[int] | Array, every: int = 1) -> tuple[Array, Array]:
+    """Return the numbers of the rows that `partition` copies, and its offsets."""
     own = np.asarray(own_agents, dtype=np.int64)
     place = np.full(max(owner.max(initial=0), own.max(initial=0)) + 1, -1)  # each agent's index in `own`
     place[own] = np.arange(len(own))
@@ -256,12 +266,7 @@ def partition(
     at = place[owner[local_rows]]
     order, sizes = local_rows[np.argsort(at, kind="stable")], np.bincount(at, minlength=len(own))
     parts = [order[end - size : end : every] for end, size in zip(np.cumsum(sizes), sizes, strict=True)]
-    rows = np.concatenate([*parts, np.empty(0, np.int64)])
-    X = lazy.in_blocks(dataset.X)  # Converting in blocks saves a copy of the share.
-    X = sparse.taken(X, rows) if in_file else lazy.taken(X, rows)
-    X = lazy.applied(X, lambda block: numbers(block, dataset.unit, dtype))
-    X = scratch.loaded(X) if in_file else lazy.loaded(X)
-    return X, dataset.y[rows], np.cumsum([0, *map(len, parts)])
+    return np.concatenate([*parts, np.empty(0, np.int64)]), np.cumsum([0, *map(len, parts)])
 
 
 def numbers(X: Array, unit: float, dtype: str) -> Array:

@@ -15,6 +15,7 @@ from decentral.data import lazy, scratch, sparse
 from decentral.data.dataset import FREE, divided
 from decentral.data.nodes import BY_NAME, Nodes
 from decentral.data.sites import Shares
+from decentral.data.split import rows_of_agents
 from decentral.errors import ConfigError, DataError, listed
 from decentral.experiment.graphs import mixing, topologies
 from decentral.experiment.schema import Experiment, Fault
@@ -75,6 +76,7 @@ class Data(Struct, eq=False):
         shares: If each agent has its own file, the summary of all sites. `dataset` then has only this rank's rows.
         first_reader: Whether the file was read as version 0.1.0 did; see `data.first_reader`.
         coordinates: With problem.precondition, those in which the losses get the samples.
+        weight_factors: With data.sample_weight, the factor on the weights of each agent, by its id.
     """
 
     dataset: data.Dataset
@@ -83,6 +85,7 @@ class Data(Struct, eq=False):
     shares: Shares | None = None
     first_reader: bool = False
     coordinates: Coordinates | None = None
+    weight_factors: Array | None = None
 
     @property
     def rows(self) -> int:
@@ -208,6 +211,8 @@ class Data(Struct, eq=False):
         for array in sparse.arrays(dataset.X):
             scratch.release_pages(array)
         found = problems.OwnData(own, experiment.seed, experiment.dtype, X, y, ptr, len(dataset.classes))
+        if (weights := self.weights_of(own, every)) is not None:
+            found = replace(found, sample_weights=weights.astype(experiment.dtype))
         if self.coordinates is None:
             found = replace(found, has_free_intercept=has_free_intercept(experiment))
         else:
@@ -216,6 +221,14 @@ class Data(Struct, eq=False):
         problem = problems.build(experiment.problem, found)
         problem.public = self.public(experiment)
         return problem
+
+    def weights_of(self, own: Array, every: int = 1) -> Array | None:
+        """Return the weights of the samples that `problem` gives these agents, or None."""
+        if self.dataset.weights is None or self.weight_factors is None:
+            return None
+        rows, _ = rows_of_agents(self.owner, own, every)
+        weights: Array = self.dataset.weights[rows] * self.weight_factors[self.owner[rows]]
+        return weights
 
     def _as_seen(self, X: Array) -> tuple[Array, float]:
         """Return test or public rows in the `coordinates` of the losses, and their `Dataset.unit`."""

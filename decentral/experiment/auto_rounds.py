@@ -11,7 +11,7 @@ from typing import Any
 from decentral import problems
 from decentral.algorithms.abilities import is_isolated
 from decentral.algorithms.floors import floor_reason
-from decentral.errors import ConfigError
+from decentral.errors import AutoRoundsError, ConfigError
 from decentral.experiment.schema import Experiment
 from decentral.registry import named
 
@@ -44,7 +44,9 @@ def why_not(e: Experiment) -> str:
 
 
 def refusal(reason: str) -> ConfigError:
-    return ConfigError(f'rounds = "auto" does not apply: {reason}. Otherwise give a number of rounds')
+    error = AutoRoundsError(f'rounds = "auto" does not apply: {reason}. Otherwise give a number of rounds')
+    error.reason = reason
+    return error
 
 
 def leave_open(filled: dict[str, Any], given: Mapping[str, Any]) -> None:

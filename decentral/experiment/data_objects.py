@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import data_frames, decoding, sparse
+from decentral.data import data_frames, decoding, sample_weights, sparse
 from decentral.data.arrays import as_array, by_name, checked_samples, digest
 from decentral.data.data_frames import name_of, names_of
 from decentral.data.rank_samples import is_per_rank
@@ -33,11 +33,16 @@ def table_of_data(data: Any, out: Path) -> Any:
         raise DataError('data is a pandas DataFrame: name its label column, as in data = {"X": frame, "label": "…"}')
     if not isinstance(data, dict):
         raise DataError(f"data is of type {type(data).__name__}: give a name, (X, y), (X, y, agent), or a table")
-    table = dict(data)
+    table = {key: value for key, value in data.items() if key != sample_weights.KEY or value is not None}
+    has_weight_array = sample_weights.is_array(table.get(sample_weights.KEY))
     if is_per_rank(table):  # `out` may be on a shared disk. `configure` keeps these arrays in memory.
+        if has_weight_array:
+            table[sample_weights.KEY] = sample_weights.KEY
         return {key: value for key, value in table.items() if key not in ("X", "y")}
     if "path" in table and "X" not in table:  # its `group` names a column
         return table
+    if "X" in table:
+        table["X"] = data_frames.as_pandas(table["X"])
     if _is_labeled_frame(table):
         table = _with_sparse(table)
     if "y" in table and data_frames.is_frame(table.get("X")):
@@ -80,6 +85,8 @@ def _is_labeled_frame(table: dict[str, Any]) -> bool:
 def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
     """Write the frame X to a CSV file, and return the table that names this file in its place."""
     frame = table.pop("X")
+    if sample_weights.is_array(table.get(sample_weights.KEY)):
+        frame, table[sample_weights.KEY] = data_frames.with_weights(frame, table[sample_weights.KEY])
     numbers = frame.astype({name: int for name, kind in frame.dtypes.items() if kind == np.bool_})
     for key in {"label", "group"} & table.keys():
         table[key] = name_of(table[key])
@@ -99,6 +106,9 @@ def _save_arrays(table: dict[str, Any], out: Path) -> dict[str, Any]:
     given = {key: table.pop(key) for key in ARRAYS if key in table}
     if not given:
         return table
+    if sample_weights.is_array(table.get(sample_weights.KEY)):
+        given[sample_weights.KEY] = table[sample_weights.KEY]
+        table[sample_weights.KEY] = sample_weights.KEY
     arrays = by_name(checked_samples(given))
     path = out / f"data-{digest(arrays)[:16]}.npz"
     return {"name": "file", "path": write_once(path, lambda: save_arrays(path, arrays)), **table}
@@ -113,7 +123,7 @@ def _declare_categories(frame: Any, table: dict[str, Any]) -> list[str]:
             continue
         if data_frames.has_numbered_categories(frame.iloc[:, position]):
             typed.append(name)
-    return typed
+    return typed + data_frames.plain_categories(frame, table, others=[*settled, *typed])
 
 
 def _with_sparse(table: dict[str, Any]) -> dict[str, Any]:
@@ -121,7 +131,7 @@ def _with_sparse(table: dict[str, Any]) -> dict[str, Any]:
     frame, drop = table["X"], table.get("drop", [])
     columns = {"y": table["label"]} | ({"agent": "agent"} if "agent" in frame.columns else {})
     others = [*columns.values(), *(drop if isinstance(drop, list) else [drop])]
-    if table.keys() & {"group", "categorical", "missing", "header", "agent"} or not all(
+    if table.keys() & {"group", "categorical", "missing", "header", "agent", sample_weights.KEY} or not all(
         isinstance(name, str | int) and name in frame.columns for name in others
     ):
         return table

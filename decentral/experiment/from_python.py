@@ -12,6 +12,7 @@ in the same working directory.
 
 from __future__ import annotations
 
+import dataclasses
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NoReturn
@@ -20,8 +21,9 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral.algorithms import build
-from decentral.data import masks
+from decentral.data import masks, sample_weights
 from decentral.data.arrays import as_array
+from decentral.data.data_frames import as_pandas
 from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
 from decentral.errors import ConfigError, unknown_key
 from decentral.experiment.data_objects import ARRAYS, names_nodes, table_of_data
@@ -52,7 +54,8 @@ def configure(**keys: Any) -> Experiment:
         weights: The name of a mixing matrix, or an (N, N) array.
         data: A name; (X, y) or (X, y, agent), with X (rows, features), dense or SciPy sparse, y (rows,) and the agent of
             each row; or a dictionary with X, y and other keys of [data], e.g. {"X": X, "y": y, "split": "sorted"}.
-            X may be a pandas DataFrame, which accepts the keys of a CSV file, such as missing="drop". One with a label
+            The key "sample_weight" gives each row a weight.
+            X may be a frame of pandas, polars or pyarrow, which accepts the keys of a CSV file, such as missing="drop". One with a label
             column is given as {"X": frame, "label": "income"}. With "per_rank": True, the arrays or the frame are
             the samples of this rank's agent. They are neither saved nor sent.
 
@@ -74,7 +77,9 @@ def configure(**keys: Any) -> Experiment:
     if is_per_rank(experiment.data):
         data = _merged(keys).get("data", {})
         if "X" in data:
-            samples = RankSamples(data["X"], data.get("y"))
+            samples = RankSamples(as_pandas(data["X"]), data.get("y"))
+            if sample_weights.is_array(data.get(sample_weights.KEY)):
+                samples = dataclasses.replace(samples, weights=data[sample_weights.KEY])
             return replace(experiment, data=TableWithSamples(experiment.data, samples))
     return experiment
 

@@ -1,66 +1,53 @@
-"""What the estimators share: the configured run behind `fit`, and the scores of new rows."""
+"""What the estimators share: their parameters, the course of `fit`, and the scores of new rows."""
 
 from __future__ import annotations
 
 import copy
+import inspect
 import math
-import signal
-import tempfile
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, fields
 from numbers import Integral, Real
-from typing import Any, Self
+from typing import Any, ClassVar, Self
 
 import numpy as np
 
 from decentral import algorithms, logs
-from decentral.data import duplicates, sparse
-from decentral.data.data_frames import is_frame
-from decentral.data.new_rows import encode
-from decentral.errors import DecentralError, EstimatorError, RunWarning, listed
-from decentral.experiment.from_python import configure
+from decentral.data import typed_columns
+from decentral.errors import EstimatorError, RunWarning
 from decentral.experiment.graphs import topologies
-from decentral.linear_model import pooling, samples
-from decentral.linear_model.pooling import Share
-from decentral.linear_model.scikit_learn import BaseEstimator, ConvergenceWarning, NotFittedError
+from decentral.linear_model import communicators, frames, messages, pooling, samples, solver
+from decentral.linear_model.pooling import Share, on_each
+from decentral.linear_model.scikit_learn import WARN, BaseEstimator, ConvergenceWarning, NotFittedError
+from decentral.linear_model.solver import Rows, Solution
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import Outcome, run
-from decentral.runner.models.linear_model import coefficients
 from decentral.state import Array
 
 AGENTS = 4
 """The size of a graph without one, such as "ring", in a single process."""
 COMPRESSOR = "quantize:8"
 TOLERANCE = 1e-7
+WIDE_TOLERANCE = 1e-4
+"""The factor on `tol` if the columns outnumber the rows. Only the penalty then determines some coefficients."""
 MAX_ROUNDS = 10_000
-GRADIENT = "grad_norm_sq_worst"
-EQUIVALENTS = {
-    "a number of rounds": 'choose a method that converges to the optimum, such as "lead"',
-    "data.drop": "use X.drop(columns=…)",
-    "data.categorical": 'give the column the dtype "category"',
-    "data.missing": 'leave out these rows, or rename text such as "NA" or "?" with X.replace(…)',
-}
-"""What the user of an estimator does if an error message advises a configuration key."""
+MAY_DIFFER = ("ranks", "random_state", "solver", "n_jobs", "verbose", "copy_X")
+"""The parameters in which the ranks need not agree."""
 
 
-@dataclass(frozen=True)
-class Solution:
-    """The result of a run.
+@dataclass
+class Fit:
+    """A call of `fit` on one rank.
 
     Attributes:
-        coef, intercept: As in `Coefficients`.
-        gradient_norm: The largest norm of the objective's gradient at any agent's final model.
-        warnings: Those of the run that concern the user's data.
+        warnings: What the call has logged so far.
+        shortfall: Why the result has not converged, or "".
     """
 
-    coef: Array
-    intercept: Array | float
-    rounds: int
-    has_converged: bool
-    gradient_norm: float
+    ranks: Ranks
     warnings: list[str]
+    shortfall: str = ""
 
 
 class LinearEstimator(BaseEstimator):  # type: ignore[misc]
@@ -68,14 +55,17 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
 
     fit_intercept: bool
     tol: float
-    max_iter: int
+    max_iter: int | None
     standardize: bool
     graph: Any
     algorithm: str | dict[str, Any]
     compressor: str | dict[str, Any]
     ranks: Any
+    random_state: Any
     coef_: Array
     intercept_: Array | float
+    __metadata_request__fit: ClassVar = {"sample_weight": WARN}
+    """A script may route weights only to its scorer. Without `set_fit_request`, it gets a warning and not an error."""
 
     def __sklearn_tags__(self) -> Any:
         tags = super().__sklearn_tags__()
@@ -87,23 +77,40 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
 
     def __sklearn_clone__(self) -> Self:
         """A communicator cannot be copied, so the clone shares it."""
-        parameters = self.get_params(deep=False)
-        ranks = parameters.pop("ranks")
-        return type(self)(**copy.deepcopy(parameters), ranks=ranks)
+        clone: Self = BaseEstimator.__sklearn_clone__(copy.copy(self))
+        clone.ranks = self.ranks
+        return clone
+
+    def __getstate__(self) -> dict[str, Any]:
+        state: dict[str, Any] = super().__getstate__()
+        return state | {"ranks": communicators.without_communicator(self.ranks)}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """A model of an earlier release gets the defaults of the later parameters."""
+        defaults = {name: one.default for name, one in inspect.signature(type(self)).parameters.items()}
+        known = {name: value for name, value in defaults.items() if value is not inspect.Parameter.empty}
+        super().__setstate__(known | state)
 
     @contextmanager
-    def _fitting(self) -> Iterator[Ranks]:
-        """Forget the last fit, and yield the ranks once they are known to have the same parameters. COLLECTIVE."""
+    def _fitting(self) -> Iterator[Fit]:
+        """Forget the last fit, and check that the ranks have the same parameters. Warn at the end. COLLECTIVE."""
         for name in [name for name in vars(self) if name.endswith("_") and not name.startswith("_")]:
             delattr(self, name)
-        with _as_estimator_error(), logs.listening(mute=True):
-            ranks = Ranks.of(self.ranks)
+        with messages.as_estimator_error(), logs.listening(mute=True), logs.collecting_warnings() as logged:
+            ranks = communicators.ranks_of(self.ranks)
             ranks.meet()
             parameters = {"the estimator": type(self).__name__} | self.get_params(deep=False)
-            del parameters["ranks"]
-            pooling.require_same_parameters(parameters, ranks)
-            self._check_parameters()
-            yield ranks
+            pooling.require_same_parameters(
+                {key: parameters[key] for key in parameters if key not in MAY_DIFFER}, ranks
+            )
+            on_each(ranks, self._check_parameters)
+            fit = Fit(ranks, logged)
+            yield fit
+            texts = ranks.share(lambda: messages.relevant(logged, has_several_ranks=ranks.size > 1))
+        for text in texts:
+            warnings.warn(text, RunWarning, stacklevel=4)
+        if fit.shortfall:
+            warnings.warn(f"{type(self).__name__} has not converged {fit.shortfall}", ConvergenceWarning, stacklevel=4)
 
     def _check_parameters(self) -> None:
         for name in ("fit_intercept", "standardize"):
@@ -111,42 +118,56 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
                 raise EstimatorError(f"{name} = {getattr(self, name)!r}: give True or False")
         if not isinstance(self.tol, Real) or not 0 <= self.tol < math.inf:
             raise EstimatorError(f"tol = {self.tol!r}: give a finite number, at least 0")
-        if not isinstance(self.max_iter, Integral) or self.max_iter < 1:
-            raise EstimatorError(f"max_iter = {self.max_iter!r}: give a number of rounds, at least 1")
+        if self.max_iter is not None and (not isinstance(self.max_iter, Integral) or self.max_iter < 1):
+            raise EstimatorError(f"max_iter = {self.max_iter!r}: give a number of rounds, at least 1, or None")
         if self.standardize and not self.fit_intercept:
             raise EstimatorError("standardize=True centers the columns, and so needs fit_intercept=True")
+        is_seed = isinstance(self.random_state, Integral) and 0 <= self.random_state < 2**32
+        if not (is_seed or self.random_state is None or isinstance(self.random_state, np.random.RandomState)):
+            raise EstimatorError(
+                f"random_state = {self.random_state!r}: give an integer from 0 to 2**32 - 1, a RandomState, or None"
+            )
 
-    def _share(self, X: Any, y: Any, ranks: Ranks) -> tuple[Share, Array]:
+    def _arguments(self, X: Any, y: Any, sample_weight: Any, ranks: Ranks) -> tuple[Share, Rows]:
         """Check the arguments of `fit` on all ranks. COLLECTIVE."""
-        names = ranks.together(lambda: samples.column_names(X))
-        checked = ranks.together(lambda: samples.features(X))
-        targets = ranks.together(lambda: samples.targets(y, checked.shape[0]))
-        return pooling.share_of(checked, names, ranks), targets
+        table = on_each(ranks, lambda: frames.table_of(X))
+        count = table.shape[0]
+        targets = on_each(ranks, lambda: samples.targets(y, count))
+        weights = on_each(ranks, lambda: samples.weights(sample_weight, count))
+        if any(ranks.all_gather(weights is not None)):
+            if weights is None:
+                weights = np.ones(count)
+            if not pooling.total(weights, ranks) > 0:
+                raise EstimatorError("sample_weight is zero in all rows: give some a positive weight")
+        share = pooling.share_of(table, ranks)
+        return share, Rows(share.X, targets, weights)
 
-    def _solve(self, share: Share, y: Array, problem: str, penalty: float, ranks: Ranks) -> Solution:
-        """Minimize the sum of all ranks' losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""
-        data = {"X": share.X, "y": y, "weighting": "samples", "regression": problem == "least-squares"}
+    def _solve(self, fit: Fit, share: Share, rows: Rows, problem: str, penalty: float) -> Solution:
+        """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""
+        ranks = fit.ranks
+        rows = rows.without_zero_weights()
+        count = sum(ranks.all_gather(len(rows.y)))
+        total_weight: float = count
+        if rows.weights is not None:
+            total_weight = pooling.total(rows.weights, ranks)
+        data: dict[str, Any] = {"weighting": "samples", "regression": problem == "least-squares"}
         if self.fit_intercept:
             data["intercept"] = "free"
         if self.standardize:
             data["scale"] = "standard"
-        if ranks.size > 1:
-            data["per_rank"] = True
-        with tempfile.TemporaryDirectory(prefix="decentral-fit-") as out:
-            keys = {
-                "data": data,
-                "problem": {"name": problem, "l2": penalty / share.total_rows, "precondition": True},
-                "graph": self._graph_table(share, ranks),
-                "target": {GRADIENT: max(float(self.tol) ** 2, np.finfo(float).tiny)},
-                "record": {"metrics": [GRADIENT], "final": "mean"},
-                "rounds": "auto",
-                "max_rounds": int(self.max_iter),
-                "out": out,
-            }
-            experiment = ranks.together(lambda: configure(algorithm=self._algorithm_table(), **keys))
-            outcome = run(experiment, ranks=ranks, try_remedies=False)
-            _raise_if_interrupted(outcome)
-            solution = Solution(**ranks.share(lambda: _read_solution(outcome)))
+            rows = Rows(pooling.as_dense(rows.X, ranks, "standardize=True centers the columns"), rows.y, rows.weights)
+        keys = {
+            "data": data,
+            "problem": {"name": problem, "l2": penalty / total_weight, "precondition": True},
+            "algorithm": on_each(ranks, self._algorithm_table),
+            "graph": self._graph_table(count, ranks),
+            "seed": ranks.share(self._seed),
+            "max_rounds": int(self.max_iter or MAX_ROUNDS),
+        }
+        tolerance = float(self.tol)
+        if rows.X.shape[1] > count:
+            tolerance *= WIDE_TOLERANCE
+        solution = solver.solve(rows, keys, tolerance, ranks)
 
         self._inputs = share.inputs
         self.n_features_in_ = share.columns
@@ -154,18 +175,27 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         if share.names:
             self.feature_names_in_ = np.array(share.names, object)
         self.n_iter_ = np.array([solution.rounds], np.int32)
-        self._warn(solution, share)
+        if solution.gradient_norm > self.tol:
+            fit.shortfall = (
+                f"after {solution.rounds} rounds: the gradient norm is {solution.gradient_norm:.1e}, and "
+                f"tol = {self.tol:g}. Increase max_iter or tol"
+            )
         return solution
 
-    def _graph_table(self, share: Share, ranks: Ranks) -> Any:
+    def _seed(self) -> int:
+        if isinstance(self.random_state, np.random.RandomState):
+            return int(self.random_state.randint(2**31))
+        return int(self.random_state or 0)
+
+    def _graph_table(self, rows: int, ranks: Ranks) -> Any:
         """Give a family of graphs without a size one agent for each rank, or `AGENTS`."""
-        if share.total_rows < 2:
+        if rows < 2:
             raise EstimatorError("X has 1 sample, and a graph needs at least two agents with a sample each")
         if not isinstance(self.graph, str) or not topologies.family_of(self.graph):
             return self.graph
         agents = ranks.size
         if agents == 1:
-            agents = min(AGENTS, share.total_rows)
+            agents = min(AGENTS, rows)
         return f"{self.graph}:{agents}"
 
     def _algorithm_table(self) -> dict[str, Any]:
@@ -179,87 +209,27 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             table.setdefault("compressor", self.compressor)
         return table
 
-    def _warn(self, solution: Solution, share: Share) -> None:
-        for text in solution.warnings:
-            warnings.warn(text, RunWarning, stacklevel=4)
-        if solution.has_converged:
-            return
-        remedy = "Increase max_iter or tol"
-        if sparse.is_sparse(share.X):
-            remedy += ". Sparse columns are not preconditioned, so they should have similar magnitudes"
-        warnings.warn(
-            f"{type(self).__name__} has not converged after {solution.rounds} rounds: the gradient norm is "
-            f"{solution.gradient_norm:.1e}, and tol = {self.tol:g}. {remedy}",
-            ConvergenceWarning,
-            stacklevel=4,
-        )
-
     def _scores(self, X: Any) -> Array:
         """Return X @ coef_.T + intercept_ for rows in the form that `fit` got."""
         if not self.__sklearn_is_fitted__():
             raise NotFittedError(f"This {type(self).__name__} instance is not fitted yet: call fit first")
-        with _as_estimator_error():
-            X = self._with_fitted_columns(X)
-            if self._inputs:
-                if is_frame(X):
-                    samples.features(X)  # Refuses missing values, as `fit` does.
-                X = encode(X, self._inputs)
-            X = samples.features(X)
-        if is_frame(X):
-            raise EstimatorError("X has text or categories, and the model was fitted to numbers: give the same dtypes")
-        if X.shape[1] != self.coef_.shape[-1]:
-            raise EstimatorError(
-                f"X has {X.shape[1]} features, but {type(self).__name__} is expecting {self.n_features_in_} features as input"
-            )
-        scores: Array = X @ self.coef_.T + self.intercept_
+        with messages.as_estimator_error():
+            features = self._features(X)
+        scores: Array = features @ self.coef_.T + self.intercept_
         return scores
 
-    def _with_fitted_columns(self, X: Any) -> Any:
-        """Select the columns of a frame by name, if the model has names."""
-        fitted = list(getattr(self, "feature_names_in_", ()))
-        names = samples.column_names(X)
-        if not fitted or not names:
-            return X
-        if missing := [name for name in fitted if name not in names]:
-            raise EstimatorError(f"X lacks the columns {listed(missing)}, which the model was fitted to")
-        return X[fitted]
-
-
-@contextmanager
-def _as_estimator_error() -> Iterator[None]:
-    """Users of scikit-learn catch ValueError."""
-    try:
-        yield
-    except EstimatorError:
-        raise
-    except DecentralError as error:
-        message = str(error)
-        for key, equivalent in EQUIVALENTS.items():
-            if key in str(error):
-                message += f". In place of {key}, {equivalent}"
-        raise EstimatorError(message) from None
-
-
-def _raise_if_interrupted(outcome: Outcome) -> None:
-    """The run has caught the signal, to end on all ranks together."""
-    if outcome.signal == signal.SIGINT:
-        raise KeyboardInterrupt
-    if outcome.signal:
-        raise SystemExit(outcome.exit_status)
-
-
-def _read_solution(outcome: Outcome) -> dict[str, Any]:
-    """Return the fields of a `Solution`, on rank 0."""
-    if outcome.status not in ("target", "finished"):
-        raise EstimatorError(f"the fit has {outcome.status}: {outcome.why}")
-    model = coefficients(outcome)
-    record = outcome.run_record
-    solution = Solution(
-        coef=model.coef,
-        intercept=model.intercept,
-        rounds=outcome.rounds,
-        has_converged=outcome.status == "target",
-        gradient_norm=math.sqrt(outcome.row[GRADIENT]),
-        warnings=[str(text) for text in record.warnings if duplicates.SAME_DATA in text],
-    )
-    return vars(solution)
+    def _features(self, X: Any) -> Any:
+        """The columns of a frame are selected by name, if the model has names."""
+        if self._inputs and not typed_columns.is_frame(X):
+            table = frames.table_of_cells(X)
+        else:
+            table = frames.table_of(X, wanted=list(getattr(self, "feature_names_in_", ())))
+        if table.shape[1] != self.n_features_in_:
+            raise EstimatorError(
+                f"X has {table.shape[1]} features, but {type(self).__name__} is expecting {self.n_features_in_} features as input"
+            )
+        if self._inputs:
+            return frames.encoded(table, self._inputs)
+        if table.matrix is None:
+            raise EstimatorError("X has text or categories, and the model was fitted to numbers: give the same dtypes")
+        return table.matrix

@@ -2,40 +2,55 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from numbers import Real
 from typing import Any, Self
 
 import numpy as np
 
-from decentral.errors import EstimatorError
+from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
 from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.classes import weighted_classes
 from decentral.linear_model.scikit_learn import ClassifierMixin
+from decentral.linear_model.solver import Rows
 from decentral.state import Array
+
+SOLVERS = ("lbfgs", "newton-cg", "newton-cholesky", "sag", "saga")
 
 
 class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc]
     """Logistic regression with an l2 penalty on the rows of all ranks, multinomial for more than two classes.
 
-    It minimizes the objective of scikit-learn's class of this name, C Σ loss + ‖coef‖²/2, where the sum runs over the
+    It minimizes the objective of scikit-learn's class of this name, C Σ weight · loss + ‖coef‖²/2, where the sum runs over the
     rows of all ranks. Under MPI, all of `ranks` call `fit` with their own rows, and each gets the same model. The other
     methods do not communicate. In a single process, the rows are divided among the agents of `graph`.
 
     Args:
+        penalty: Only "l2" is supported.
         C: The inverse of the penalty's strength. `numpy.inf` gives no penalty.
+        l1_ratio: Only 0 and None are supported.
         fit_intercept: Whether to fit an intercept, which is not penalized.
-        tol: The gradient norm of the mean loss at which the fit stops. For dense data it is measured in preconditioned
-            coordinates, so it does not depend on the units of the columns.
-        max_iter: The largest number of rounds. A fit that ends before it reaches `tol` gives a `ConvergenceWarning`.
+        class_weight: A dictionary with a factor on the loss of each class, or "balanced" for factors that give all
+            classes the same total weight on the rows of all ranks. They multiply `sample_weight`.
+        tol: The gradient norm of the mean loss at which the fit stops. It is measured in preconditioned coordinates,
+            so it does not depend on the units of the columns. If these outnumber the rows, the fit goes on to `tol` / 10,000.
+        max_iter: The largest number of rounds; None stands for the default. A fit that ends before it reaches `tol` gives a
+            `ConvergenceWarning`.
+        random_state: The seed of the minibatches and of the compressor, which rank 0 gives. None stands for 0.
+        solver: It has no effect. "liblinear" is refused, because its optimum is another.
+        n_jobs: It has no effect.
+        verbose: It has no effect.
         standardize: Whether the penalty applies to columns with mean 0 and variance 1 on the rows of all ranks.
             Use it in place of a `StandardScaler`, which would scale each rank by its own rows.
-            `coef_` is in the units of the original columns in either case.
+            Weights do not enter these statistics. `coef_` is in the units of the original columns in either case.
         graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
             agents in a single process.
         algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is
             SAGA unless the table names another.
         compressor: The compressor of the messages.
         ranks: An mpi4py communicator whose ranks fit the model. By default, all ranks that the launcher started.
+            A pickled or copied model lacks it, and needs `set_params(ranks=…)` before a new fit.
 
     Attributes:
         classes_: The labels that occur on any rank, sorted.
@@ -60,55 +75,87 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
 
     def __init__(
         self,
+        penalty: str = "l2",
         *,
         C: float = 1.0,
+        l1_ratio: float | None = 0.0,
         fit_intercept: bool = True,
+        class_weight: Mapping[Any, float] | str | None = None,
         tol: float = TOLERANCE,
-        max_iter: int = MAX_ROUNDS,
+        max_iter: int | None = MAX_ROUNDS,
+        random_state: Any = None,
+        solver: str = "lbfgs",
+        n_jobs: int | None = None,
+        verbose: int = 0,
         standardize: bool = False,
         graph: Any = "ring",
         algorithm: str | dict[str, Any] = "lt-admm-cc",
         compressor: str | dict[str, Any] = COMPRESSOR,
         ranks: Any = None,
     ):
+        self.penalty = penalty
         self.C = C
+        self.l1_ratio = l1_ratio
         self.fit_intercept = fit_intercept
+        self.class_weight = class_weight
         self.tol = tol
         self.max_iter = max_iter
+        self.random_state = random_state
+        self.solver = solver
+        self.n_jobs = n_jobs
+        self.verbose = verbose
         self.standardize = standardize
         self.graph = graph
         self.algorithm = algorithm
         self.compressor = compressor
         self.ranks = ranks
 
-    def fit(self, X: Any, y: Any) -> Self:
+    def fit(self, X: Any, y: Any, sample_weight: Any = None) -> Self:
         """Fit the model to the rows of all ranks. Under MPI, all of `ranks` must call this.
 
         Args:
-            X: This rank's rows: an array, a SciPy sparse matrix, or a pandas frame, which may have text and categories.
+            X: This rank's rows: an array, a SciPy sparse matrix, or a frame of pandas, polars or pyarrow.
+                A frame may have text and categories, and its columns are matched by name.
             y: Their labels. A rank may lack some classes.
+            sample_weight: A factor on the loss of each row. A row with the weight 0 is left out.
 
         Raises:
             ValueError: If the parameters or the data of any rank cannot be used, or the ranks differ in their
                 parameters or columns. All ranks raise the same error.
         """
-        with self._fitting() as ranks:
-            if not isinstance(self.C, Real) or not self.C > 0:
-                raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
-            share, targets = self._share(X, y, ranks)
-            labels = ranks.together(lambda: samples.labels(targets))
-            classes = pooling.classes_of(labels, ranks)
+        with self._fitting() as fit:
+            ranks = fit.ranks
+            share, given = self._arguments(X, y, sample_weight, ranks)
+            labels = pooling.on_each(ranks, lambda: samples.labels(given.y))
+            classes, rows = weighted_classes(Rows(given.X, labels, given.weights), self.class_weight, ranks)
             problem = "softmax"
             if len(classes) == 2:
                 problem = "logistic"
-            solution = self._solve(share, np.searchsorted(classes, labels), problem, 1 / float(self.C), ranks)
-        self.classes_ = classes
-        self.coef_ = solution.coef
-        self.intercept_ = np.asarray(solution.intercept)
-        if len(classes) > 2:  # A common shift of all classes changes no probability, and the optimum has none.
-            self.coef_ = self.coef_ - self.coef_.mean(axis=0)
-            self.intercept_ = self.intercept_ - self.intercept_.mean()
+            solution = self._solve(fit, share, rows, problem, 1 / float(self.C))
+            self.classes_ = classes
+            self.coef_ = solution.coef
+            self.intercept_ = np.asarray(solution.intercept)
+            if len(classes) > 2:  # A common shift of all classes changes no probability, and the optimum has none.
+                self.coef_ = self.coef_ - self.coef_.mean(axis=0)
+                self.intercept_ = self.intercept_ - self.intercept_.mean()
         return self
+
+    def _check_parameters(self) -> None:
+        super()._check_parameters()
+        if not isinstance(self.C, Real) or not self.C > 0:
+            raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
+        if self.penalty != "l2":
+            raise EstimatorError(
+                f'penalty = {self.penalty!r} is not supported: give "l2", and for no penalty C=numpy.inf'
+            )
+        if self.l1_ratio not in (0, None):
+            raise EstimatorError(f"l1_ratio = {self.l1_ratio!r} is not supported, because the penalty is l2: give 0")
+        if self.solver == "liblinear":
+            raise EstimatorError(
+                'solver = "liblinear" penalizes the intercept, and so has another optimum: leave it out'
+            )
+        if self.solver not in SOLVERS:
+            raise EstimatorError(unknown("solver", self.solver, SOLVERS))
 
     def decision_function(self, X: Any) -> Array:
         """Return the score of each class, shape (rows, classes), or for two classes the log-odds of the second, shape (rows,)."""

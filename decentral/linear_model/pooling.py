@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from numbers import Real
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
-from decentral.data import Dataset, lazy, sites, sparse
-from decentral.data.data_frames import is_frame
-from decentral.data.rank_samples import RankSamples, TableWithSamples
-from decentral.errors import EstimatorError, listed
+from decentral import logs
+from decentral.data import agreement, limits, sparse
+from decentral.data.data_frames import are_numbers_with_markers
+from decentral.data.table import is_number
+from decentral.errors import DecentralError, EstimatorError, listed, listing
+from decentral.linear_model import frames
+from decentral.linear_model.frames import Categories, Table
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.coordinates import MOST_ROTATED
+from decentral.state import Array
 
+log = logs.Logger(__name__)
+T = TypeVar("T")
 MOST_DENSE_ENTRIES = 1 << 25
-"""Sparse samples with few features are made dense up to this size on each rank, because only dense ones are preconditioned."""
+"""Sparse samples with few features are made dense up to this size on each rank, because only dense ones are rotated whole."""
+FEWEST_IDENTIFIERS = 20
+"""In so few rows, a column may have a new category in almost each."""
 SAME_CHOICE = (
     "GridSearchCV scores only this rank's rows. To choose on all ranks together, give it "
     'refit=lambda results: MPI.COMM_WORLD.allreduce(len(y) * results["mean_test_score"]).argmax()'
@@ -30,7 +38,6 @@ class Share:
 
     Attributes:
         X: The features, as an array or a sparse matrix.
-        total_rows: The number of rows on all ranks.
         columns: The number of columns that the user gave.
         names: Their names, or [].
         inputs: If some have text or categories, how each was encoded, as in `Dataset.inputs`.
@@ -38,11 +45,31 @@ class Share:
     """
 
     X: Any
-    total_rows: int
     columns: int
     names: list[str]
     inputs: tuple[dict[str, Any], ...]
     feature_names: list[str]
+
+
+def on_each(ranks: Ranks, function: Callable[[], T]) -> T:
+    """Like `Ranks.together`, for any exception. A script may catch it, as `GridSearchCV` does, and go on. COLLECTIVE."""
+
+    def guarded() -> T:
+        try:
+            return function()
+        except DecentralError:
+            raise
+        except Exception as error:
+            if ranks.size == 1:
+                raise
+            raise EstimatorError(f"{type(error).__name__}: {error}") from error
+
+    return ranks.together(guarded)
+
+
+def total(values: Array, ranks: Ranks) -> float:
+    """Return the sum of the values of all ranks. COLLECTIVE."""
+    return float(sum(ranks.all_gather(float(values.sum()))))
 
 
 def require_same_parameters(parameters: Mapping[str, Any], ranks: Ranks) -> None:
@@ -68,52 +95,103 @@ def _described(value: Any) -> str:
         return repr(float(value)).removesuffix(".0")
     if isinstance(value, str):
         return f'"{value}"'
+    if isinstance(value, Mapping):
+        return "{" + ", ".join(sorted(f"{_described(key)}: {_described(one)}" for key, one in value.items())) + "}"
+    if value is None:
+        return "None"
     return f"a {type(value).__name__}"
 
 
-def share_of(X: Any, names: list[str], ranks: Ranks) -> Share:
-    """Bring the result of `samples.features` into the columns of rank 0, and into a common form. COLLECTIVE."""
-    own = {"shape": X.shape, "names": names, "is_frame": is_frame(X), "is_sparse": sparse.is_sparse(X)}
-    of_ranks = ranks.all_gather(own)
+def share_of(table: Table, ranks: Ranks) -> Share:
+    """Bring a table into the columns of rank 0, and into a common form. COLLECTIVE."""
+    own: dict[str, Any] = {"shape": table.shape, "names": table.names, "has_text": table.matrix is None}
+    of_ranks = ranks.all_gather(own | {"is_dense": isinstance(table.matrix, np.ndarray)})
     _require_same_columns(of_ranks)
-    common_names = of_ranks[0]["names"]
-    X = _in_order(X, names, common_names)
-    if sparse.is_sparse(X):
-        largest = max(other["shape"][0] for other in of_ranks) * X.shape[1]
-        is_small = X.shape[1] < MOST_ROTATED and largest <= MOST_DENSE_ENTRIES
-        if is_small or not all(other["is_sparse"] for other in of_ranks):
-            X = X.toarray()
-    total_rows = sum(other["shape"][0] for other in of_ranks)
-    columns = X.shape[1]
-    feature_names = common_names or [f"x{position}" for position in range(columns)]
-    if not any(other["is_frame"] for other in of_ranks):
-        return Share(X, total_rows, columns, common_names, (), feature_names)
-    encoded = _encoded(X, feature_names, ranks)
-    return Share(lazy.loaded(encoded.X), total_rows, columns, common_names, encoded.inputs, list(encoded.columns))
+    names = of_ranks[0]["names"]
+    table = table.in_order(names)
+    feature_names = names or [f"x{position}" for position in range(table.shape[1])]
+    X = table.matrix
+    inputs: tuple[dict[str, Any], ...] = ()
+    if any(other["has_text"] for other in of_ranks):
+        inputs = _common_inputs(table, feature_names, ranks)
+        feature_names = frames.feature_names(inputs)
+        X = on_each(ranks, lambda: frames.encoded(table, inputs))
+
+    largest = max(other["shape"][0] for other in of_ranks) * X.shape[1]
+    is_small = X.shape[1] < MOST_ROTATED and largest <= MOST_DENSE_ENTRIES
+    if is_small or any(other["is_dense"] for other in of_ranks):
+        X = as_dense(X, ranks, "another rank has a dense X")
+    return Share(X, table.shape[1], names, inputs, feature_names)
 
 
-def _encoded(X: Any, names: list[str], ranks: Ranks) -> Dataset:
-    """One-hot encode text and categories as the files of sites are, with the values of all ranks. COLLECTIVE."""
-    import pandas
+def as_dense(X: Any, ranks: Ranks, reason: str) -> Array:
+    """Return the samples as an array, or say that it does not fit, and for which reason it is needed. COLLECTIVE."""
 
-    if sparse.is_sparse(X):
-        X = X.toarray()
-    frame = pandas.DataFrame(X).set_axis(names, axis=1)
-    table = {"name": "file", "per_rank": True, "regression": True}
-    with_samples = TableWithSamples(table, RankSamples(frame, np.zeros(len(frame))))
-    agents = {rank: str(rank) for rank in range(ranks.size)}
-    dataset, _ = sites.load(with_samples, agents, [ranks.rank], ranks.gather)
-    return dataset
+    def convert() -> Any:
+        if not sparse.is_sparse(X):
+            return X
+        limits.require(8.0 * X.shape[0] * X.shape[1], "X as a dense array", f"It is needed because {reason}")
+        return X.toarray()
+
+    return np.asarray(on_each(ranks, convert))
 
 
-def _in_order(X: Any, names: list[str], wanted: list[str]) -> Any:
-    """Return the columns of X, which have these names, in the wanted order."""
-    if names == wanted:
-        return X
-    if is_frame(X):
-        return X[wanted]
-    position = {name: number for number, name in enumerate(names)}
-    return X[:, [position[name] for name in wanted]]
+def _common_inputs(table: Table, names: list[str], ranks: Ranks) -> tuple[dict[str, Any], ...]:
+    """Return how to encode each column, with the values of all ranks. COLLECTIVE."""
+    texts = {position: column for position, column in enumerate(table.columns) if isinstance(column, Categories)}
+    counts = {position: (len(column.values), column.is_declared) for position, column in texts.items()}
+    of_ranks = ranks.all_gather((table.shape[0], counts))
+    for position, name in enumerate(names):
+        _check_before_sending(name, [(rows, found.get(position)) for rows, found in of_ranks])
+
+    values_of_ranks = ranks.all_gather({position: column.values for position, column in texts.items()})
+    holders = [{"path": f"the rows of rank {rank}"} for rank in range(ranks.size)]
+    inputs: list[dict[str, Any]] = []
+    for position, name in enumerate(names):
+        if position not in texts:
+            inputs.append({"name": name})
+            continue
+        lists = [found[position] for found in values_of_ranks]
+        values = sorted(set().union(*lists))
+        if not any(found[position][1] for _, found in of_ranks):
+            _check_text(name, values)
+        if doubt := agreement.other_spelling(f'the column "{name}"', lists, holders):
+            log.warning(doubt)
+        inputs.append({"name": name, "values": values})
+    return tuple(inputs)
+
+
+def _check_before_sending(name: str, of_ranks: list[tuple[int, tuple[int, bool] | None]]) -> None:
+    """Refuse a column of mixed types, or of identifiers.
+
+    Each rank has given its rows, and for text its number of values and whether they are declared as categories.
+    """
+    texts = [text for _, text in of_ranks if text is not None]
+    if not texts:
+        return
+    if len(texts) < len(of_ranks):
+        has_text = [text is not None for _, text in of_ranks]
+        raise EstimatorError(
+            f'the column "{name}" of X has text or categories on rank {has_text.index(True)}, and numbers on rank '
+            f"{has_text.index(False)}: give it the same type on all ranks"
+        )
+    rows = sum(count for count, _ in of_ranks)
+    is_distinct = sum(count for count, _ in texts) >= agreement.DISTINCT * rows
+    has_many = rows > FEWEST_IDENTIFIERS and max(count for count, _ in texts) > 5
+    if is_distinct and has_many and not any(is_declared for _, is_declared in texts):
+        raise EstimatorError(
+            f'the column "{name}" of X has a different value in most rows, as names and identifiers do: leave it out, as '
+            'with X.drop(columns=…), or give it the dtype "category"'
+        )
+
+
+def _check_text(name: str, values: list[str]) -> None:
+    if are_numbers_with_markers(values):
+        words = [value for value in values if not is_number(value)]
+        raise EstimatorError(
+            f'the column "{name}" of X has numbers as text, beside {listing(words)}: convert it to numbers, or give it '
+            'the dtype "category"'
+        )
 
 
 def _require_same_columns(of_ranks: list[dict[str, Any]]) -> None:
@@ -134,17 +212,3 @@ def _require_same_columns(of_ranks: list[dict[str, Any]]) -> None:
                 f"X has {first['shape'][1]} columns on rank 0 and {other['shape'][1]} on rank {rank}: "
                 "give all ranks the same columns"
             )
-
-
-def classes_of(labels: Any, ranks: Ranks) -> Any:
-    """Return the sorted labels that occur on any rank. COLLECTIVE."""
-    classes = np.unique(labels)
-    if ranks.size > 1:
-        own = {"labels": classes.tolist(), "dtype": classes.dtype.str}
-        of_ranks = ranks.all_gather(own)
-        if len({isinstance(other["labels"][0], str) for other in of_ranks}) > 1:
-            raise EstimatorError("y has text on some ranks and numbers on others: give labels of one type")
-        classes = np.unique(np.concatenate([np.array(other["labels"], other["dtype"]) for other in of_ranks]))
-    if len(classes) < 2:
-        raise EstimatorError(f"y has only one class, {classes.tolist()[0]!r}: a classification needs at least two")
-    return classes

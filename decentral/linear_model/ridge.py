@@ -8,11 +8,14 @@ from typing import Any, Self
 
 import numpy as np
 
-from decentral.errors import EstimatorError
-from decentral.linear_model import samples
+from decentral.errors import EstimatorError, unknown
+from decentral.linear_model import pooling, samples
 from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
 from decentral.linear_model.scikit_learn import RegressorMixin
+from decentral.linear_model.solver import Rows
 from decentral.state import Array
+
+SOLVERS = ("auto", "cholesky", "lsqr", "sag", "saga", "sparse_cg", "svd")
 
 
 class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
@@ -24,6 +27,8 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
 
     Args:
         alpha: The strength of the penalty. 0 gives ordinary least squares.
+        copy_X: It has no effect. X is never changed.
+        solver: It has no effect.
 
     Examples:
         >>> import numpy as np
@@ -39,8 +44,11 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         alpha: float = 1.0,
         *,
         fit_intercept: bool = True,
+        copy_X: bool = True,
         tol: float = TOLERANCE,
-        max_iter: int = MAX_ROUNDS,
+        max_iter: int | None = MAX_ROUNDS,
+        random_state: Any = None,
+        solver: str = "auto",
         standardize: bool = False,
         graph: Any = "ring",
         algorithm: str | dict[str, Any] = "lt-admm-cc",
@@ -49,32 +57,45 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
     ):
         self.alpha = alpha
         self.fit_intercept = fit_intercept
+        self.copy_X = copy_X
         self.tol = tol
         self.max_iter = max_iter
+        self.random_state = random_state
+        self.solver = solver
         self.standardize = standardize
         self.graph = graph
         self.algorithm = algorithm
         self.compressor = compressor
         self.ranks = ranks
 
-    def fit(self, X: Any, y: Any) -> Self:
+    def fit(self, X: Any, y: Any, sample_weight: Any = None) -> Self:
         """Fit the model to the rows of all ranks, as `LogisticRegression.fit` does. y has a number for each row."""
-        with self._fitting() as ranks:
-            if not isinstance(self.alpha, Real) or not 0 <= self.alpha < math.inf:
-                raise EstimatorError(f"alpha = {self.alpha!r}: give a finite number, at least 0")
-            share, given = self._share(X, y, ranks)
-            targets = ranks.together(lambda: samples.numbers(given, "y"))
+        with self._fitting() as fit:
+            ranks = fit.ranks
+            share, given = self._arguments(X, y, sample_weight, ranks)
+            targets = pooling.on_each(ranks, lambda: samples.numbers(given.y, "y"))
+            weights = given.weights
+            if weights is None:
+                weights = np.ones(len(targets))
 
             # The solution is linear in y, so the run may see it centered and scaled.
+            total_weight = pooling.total(weights, ranks)
             mean = 0.0
             if self.fit_intercept:
-                mean = float(ranks.sum(targets.sum(keepdims=True))[0]) / share.total_rows
-            squares = float(ranks.sum(np.square(targets - mean).sum(keepdims=True))[0])
-            size = math.sqrt(squares / share.total_rows) or 1.0
-            solution = self._solve(share, (targets - mean) / size, "least-squares", float(self.alpha), ranks)
-        self.coef_ = size * solution.coef
-        self.intercept_ = mean + size * solution.intercept
+                mean = pooling.total(weights * targets, ranks) / total_weight
+            size = math.sqrt(pooling.total(weights * np.square(targets - mean), ranks) / total_weight) or 1.0
+            rows = Rows(given.X, (targets - mean) / size, given.weights)
+            solution = self._solve(fit, share, rows, "least-squares", float(self.alpha))
+            self.coef_ = size * solution.coef
+            self.intercept_ = mean + size * solution.intercept
         return self
+
+    def _check_parameters(self) -> None:
+        super()._check_parameters()
+        if not isinstance(self.alpha, Real) or not 0 <= self.alpha < math.inf:
+            raise EstimatorError(f"alpha = {self.alpha!r}: give a finite number, at least 0")
+        if self.solver not in SOLVERS:
+            raise EstimatorError(unknown("solver", self.solver, SOLVERS))
 
     def predict(self, X: Any) -> Array:
         """Return the predicted number of each row."""

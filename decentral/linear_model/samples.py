@@ -1,48 +1,29 @@
-"""Check the arguments X and y on one rank. The error messages have the phrases that scikit-learn's checks look for."""
+"""Check arrays among the arguments of `fit` on one rank. The messages have the phrases that scikit-learn's checks look for."""
 
 from __future__ import annotations
 
 import warnings
+from numbers import Real
 from typing import Any
 
 import numpy as np
 
-from decentral.data import sparse
-from decentral.data.data_frames import is_frame
+from decentral.data import sample_weights, sparse
 from decentral.errors import EstimatorError
 from decentral.linear_model.scikit_learn import DataConversionWarning
 from decentral.state import Array
 
 
-def column_names(X: Any) -> list[str]:
-    """Return the names of a frame's columns. As in scikit-learn, only strings count as names."""
-    if not hasattr(X, "columns") or not all(isinstance(name, str) for name in X.columns):
-        return []
-    names = list(X.columns)
-    if len(set(names)) < len(names):
-        repeated = next(name for name in names if names.count(name) > 1)
-        raise EstimatorError(f'X has several columns called "{repeated}": rename them')
-    return names
-
-
-def features(X: Any) -> Any:
-    """Return X as a float64 array or sparse matrix. A frame with text or categories stays a frame."""
-    if is_frame(X):
-        _check_frame(X)
-        if any(dtype.kind == "O" for dtype in X.infer_objects().dtypes):
-            _check_shape(X.shape)
-            return X.infer_objects()
-        X = sparse.of_frame(X)
-    if is_frame(X):
-        X = X.to_numpy(np.float64)
+def matrix(X: Any) -> Any:
+    """Return X, which is no frame, as a float64 array or sparse matrix."""
     if sparse.is_sparse(X):
-        _check_shape(X.shape)
+        check_shape(X.shape)
         _refuse_complex(X)
         X = sparse.canonical(X)
         _check_finite(X.data, "X")
         return X
     X = numbers(X, "X")
-    _check_shape(X.shape)
+    check_shape(X.shape)
     return X
 
 
@@ -54,7 +35,7 @@ def numbers(values: Any, name: str) -> Array:
     except (TypeError, ValueError) as error:
         remedy = ""
         if name == "X":
-            remedy = ". To have text one-hot encoded, pass a pandas DataFrame"
+            remedy = ". To have text one-hot encoded, pass a data frame"
         raise EstimatorError(f"{name} must have numbers: {error}{remedy}") from None
     _check_finite(array, name)
     return array
@@ -77,6 +58,15 @@ def targets(y: Any, rows: int) -> Array:
     if array.shape != (rows,):
         raise EstimatorError(f"y has the shape {array.shape}, and X has {rows} rows: give one target for each row")
     return array
+
+
+def weights(sample_weight: Any, rows: int) -> Array | None:
+    """Return a weight for each row, or None."""
+    if sample_weight is None:
+        return None
+    if isinstance(sample_weight, Real):
+        sample_weight = np.full(rows, float(sample_weight))
+    return sample_weights.checked(_as_array(sample_weight, "sample_weight"), rows, "sample_weight")
 
 
 def labels(y: Array) -> Array:
@@ -105,19 +95,6 @@ def _as_array(values: Any, name: str) -> Array:
     return array
 
 
-def _check_frame(frame: Any) -> None:
-    for name, column in frame.items():
-        _refuse_complex(column)
-        if column.dtype.kind in "mM":
-            raise EstimatorError(f'the column "{name}" of X has times: convert them to numbers, such as days')
-        if column.isna().any():
-            raise EstimatorError(
-                f'the column "{name}" of X contains NaN or another missing value: use X.dropna() or X.fillna(…)'
-            )
-        if column.dtype.kind == "f":
-            _check_finite(column.to_numpy(), f'the column "{name}" of X')
-
-
 def _refuse_complex(values: Any) -> None:
     if values.dtype.kind == "c":
         raise EstimatorError("Complex data not supported: give real numbers")
@@ -128,7 +105,7 @@ def _check_finite(values: Array, name: str) -> None:
         raise EstimatorError(f"{name} contains NaN or infinity: leave out these rows, or replace the values")
 
 
-def _check_shape(shape: tuple[int, ...]) -> None:
+def check_shape(shape: tuple[int, ...]) -> None:
     if len(shape) != 2:
         raise EstimatorError(
             f"X has the shape {shape}, and must have (rows, features). Reshape your data: X.reshape(-1, 1) is one "

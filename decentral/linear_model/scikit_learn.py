@@ -8,13 +8,16 @@ from typing import Any
 from decentral.errors import EstimatorError, unknown_key
 
 __all__ = [
-    "BaseEstimator", "ClassifierMixin", "ConvergenceWarning", "DataConversionWarning", "NotFittedError", "RegressorMixin",
+    "WARN", "BaseEstimator", "ClassifierMixin", "ConvergenceWarning", "DataConversionWarning", "NotFittedError",
+    "RegressorMixin",
 ]  # fmt: skip
 
 try:
     from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
     from sklearn.exceptions import ConvergenceWarning, DataConversionWarning, NotFittedError
+    from sklearn.utils.metadata_routing import WARN
 except ImportError:
+    WARN = None
 
     class BaseEstimator:  # type: ignore[no-redef]
         """An object whose parameters are the arguments of its constructor."""
@@ -29,6 +32,9 @@ except ImportError:
                     raise EstimatorError(unknown_key("parameter", name, known))
                 setattr(self, name, value)
             return self
+
+        def __setstate__(self, state: dict[str, Any]) -> None:
+            vars(self).update(state)
 
     class ClassifierMixin:  # type: ignore[no-redef]
         """Marks a classifier."""

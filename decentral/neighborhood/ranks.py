@@ -81,6 +81,7 @@ class Ranks:
         launcher.refuse_torchrun()
         if launched() <= 1:
             return cls()
+        launcher.refuse_worker()
         finalization.refuse_if_finalized()
         try:
             from decentral.transport import mpi
@@ -108,7 +109,10 @@ class Ranks:
             ConfigError: If `given` cannot be used.
         """
         if given is None:
-            return cls.start()
+            ranks = cls.start()
+            if ranks.size > 1 and not survivable():  # The user's script may fail on one rank between two runs.
+                fail_together()
+            return ranks
         if isinstance(given, Ranks):
             return given
         library = sys.modules.get("mpi4py.MPI")
@@ -423,7 +427,7 @@ class Ranks:
 
 @cache
 def _warn_once(message: str) -> None:
-    log.warning(message)
+    log.warning(errors.Notice.of(errors.Topic.SPEED, message))
 
 
 def _error(kind: str, message: str) -> DecentralError:
@@ -451,7 +455,9 @@ def fail_together() -> None:
             sys.stderr = sys.__stderr__
         if launched_rank():
             time.sleep(1)
-        if issubclass(kind, (errors.ConfigError, errors.GraphError, errors.ProblemError, errors.DataError)):
+        if issubclass(
+            kind, (errors.ConfigError, errors.GraphError, errors.ProblemError, errors.DataError, errors.EstimatorError)
+        ):
             watch.end(f"decentral: {error}", status=2)
         if issubclass(kind, DecentralError):
             watch.end(f"decentral: {error}")

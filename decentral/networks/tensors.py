@@ -5,6 +5,8 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -113,6 +115,22 @@ def _cudnn_has_default() -> bool:
     return is_default
 
 
+_displaced_streams: ContextVar[list[Any] | None] = ContextVar("displaced_streams", default=None)
+
+
+@contextmanager
+def restoring_stream() -> Iterator[None]:
+    """Give the script its current stream of CuPy back, if `share_with_torch` replaces it within this block."""
+    displaced: list[Any] = []
+    token = _displaced_streams.set(displaced)
+    try:
+        yield
+    finally:
+        _displaced_streams.reset(token)
+        if displaced:
+            displaced[0].use()
+
+
 def share_with_torch(device: Device) -> None:
     """Make a run's GPU the current device of PyTorch, and let CuPy use PyTorch's pool and current stream.
 
@@ -122,6 +140,8 @@ def share_with_torch(device: Device) -> None:
     cuda = import_torch().cuda
     own = device_in_torch(device)
     cuda.set_device(own)
+    if (displaced := _displaced_streams.get()) is not None:
+        displaced.append(gpu.cupy().cuda.get_current_stream())
     gpu.external_stream(cuda.current_stream(own.index).cuda_stream, own.index).use()
     if import_torch().__version__ < TELLS_DEFAULT:
         _limit_tf32()  # The user's function then makes a visible change if it turns TF32 on.

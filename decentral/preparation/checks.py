@@ -8,10 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from decentral import logs
+from decentral import logs, problems
 from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, exchanges_mean
 from decentral.algorithms.base import Algorithm, compressor_of
 from decentral.algorithms.checks import declared, tolerates_failures
+from decentral.data import sample_weights
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.estimators.site_batches import has_site_batches
@@ -172,6 +173,18 @@ def check_batches(e: Experiment, estimator: Any) -> None:
             "only a task takes a batch size for each agent: give estimator.batch one integer, and leave out "
             "estimator.proportional"
         )
+
+
+def check_sample_weights(e: Experiment) -> None:
+    """Raise ConfigError if the data have weights that nothing would apply."""
+    if sample_weights.KEY not in e.data:
+        return
+    if not problems.can_free_intercept(problems.load(e.problem["name"])):
+        raise ConfigError(
+            f'data.sample_weight works with the built-in linear models and softmax, but the problem is "{e.problem["name"]}": remove it'
+        )
+    if e.device != "cpu":
+        raise ConfigError(f'data.sample_weight works on the CPU only, and device is "{e.device}": set device = "cpu"')
 
 
 def bias_of_small_batches(method: Algorithm, estimator: Any, problem: Any) -> str:

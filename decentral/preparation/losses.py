@@ -13,7 +13,7 @@ from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import common_data, preconditioning, sites
+from decentral.preparation import common_data, preconditioning, sites, weights
 from decentral.preparation.reading import Reading
 from decentral.problems import Problem
 from decentral.state import Array
@@ -35,6 +35,7 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, readin
     if data is None:
         problem = ranks.together(lambda: without_data(e, own, graph.n_agents + len(e.gone), source))
     else:
+        data = weights.normalized(e, data, own, ranks)
         data = preconditioning.applied(e, data, own, ranks, reading.coordinates)
         problem = ranks.together(lambda: data.problem(e, own))
     if e.weights_by_samples:

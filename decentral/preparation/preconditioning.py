@@ -6,6 +6,7 @@ docs/data.md#what-leaves-a-rank lists what this sends. The result has the same b
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -25,6 +26,39 @@ GRID = 2.0**-51
 """Multiples of this add up without rounding, and so in any order, while their sum is below 2."""
 
 
+class Rows(NamedTuple):
+    """The samples of an agent, and their weights if they have any."""
+
+    X: Any
+    weights: Array | None
+
+    @property
+    def total_weight(self) -> float:
+        if self.weights is None:
+            return int(self.X.shape[0])
+        return float(self.weights.sum())
+
+    def blocks(self) -> Iterator[tuple[Array, Array]]:
+        """Yield blocks of dense rows, each with the roots of its weights, shape (rows, 1)."""
+        first = 0
+        for block in lazy.blocks(lazy.in_blocks(self.X)):
+            roots = np.ones((len(block), 1))
+            if self.weights is not None:
+                roots = np.sqrt(self.weights[first : first + len(block), None])
+            yield block, roots
+            first += len(block)
+
+    def moments(self) -> agreement.Summary:
+        """Return what `agreement.scaling` needs."""
+        moments = {"rows": self.total_weight} | agreement.moments(lazy.in_blocks(self.X), "standard")
+        if self.weights is None or not self.total_weight:
+            return moments | {"squares": moments["squares"] * bool(self.total_weight)}
+        origin = moments["mean"]
+        shift = sum((roots**2 * (block - origin)).sum(axis=0) for block, roots in self.blocks()) / self.total_weight
+        squares = sum(np.square(roots * (block - origin - shift)).sum(axis=0) for block, roots in self.blocks())
+        return moments | {"mean": origin + shift, "squares": squares}
+
+
 def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, earlier: Coordinates | None) -> Data:
     """Return the data with their `coordinates`, if the configuration asks for any. COLLECTIVE.
 
@@ -38,7 +72,13 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, earlier: Coordi
         log.warning("problem.precondition has no effect on sparse samples: data.sparse = false makes them dense")
         return data
     X, _, ptr = ranks.together(lambda: partition(data.dataset, data.owner, own))
-    coordinates = _coordinates(e, dict(zip(own.tolist(), np.split(X, ptr[1:-1]), strict=True)), ranks)
+    weights = data.weights_of(own)
+    rows = {}
+    for agent, first, end in zip(own.tolist(), ptr[:-1], ptr[1:], strict=True):
+        rows[agent] = Rows(X[first:end], None)
+        if weights is not None:
+            rows[agent] = Rows(X[first:end], weights[first:end])
+    coordinates = _coordinates(e, rows, ranks)
     if earlier is not None and _fits(earlier, coordinates):
         coordinates = earlier
     return replace(data, coordinates=coordinates)
@@ -64,14 +104,16 @@ def _fits(earlier: Coordinates, present: Coordinates) -> bool:
     return len(earlier.center) == len(present.center) and earlier.directions >= present.directions
 
 
-def _coordinates(e: Experiment, rows: Mapping[int, Array], ranks: Ranks) -> Coordinates:
+def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> Coordinates:
     """Return the coordinates for the pooled samples, given those of each local agent. COLLECTIVE."""
-    features = next(iter(rows.values())).shape[1]
-    moments = {agent: {"rows": len(X)} | agreement.moments(lazy.in_blocks(X), "standard") for agent, X in rows.items()}
-    agents, sizes = zip(*ranks.gather(lambda: {agent: (agent, len(X)) for agent, X in rows.items()}), strict=True)
+    features = next(iter(rows.values())).X.shape[1]
+    moments = {agent: own.moments() for agent, own in rows.items()}
+    agents, sizes = zip(
+        *ranks.gather(lambda: {agent: (agent, own.total_weight) for agent, own in rows.items()}), strict=True
+    )
     mean, size = agreement.scaling(InBatches(ranks.gather, moments, agents, features), "standard")
     assert mean is not None and size is not None
-    shares = (sum(_products(X, mean, size)) / sum(sizes) for X in rows.values())
+    shares = (sum(_products(own, mean, size)) / sum(sizes) for own in rows.values())
     correlation = ranks.sum(np.asarray(sum(np.rint(share / GRID) * GRID for share in shares)))
 
     center = np.zeros(features)
@@ -85,11 +127,11 @@ def _coordinates(e: Experiment, rows: Mapping[int, Array], ranks: Ranks) -> Coor
     return Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty).arrays()))
 
 
-def _products(X: Array, mean: Array, size: Array) -> Iterator[Array]:
+def _products(rows: Rows, mean: Array, size: Array) -> Iterator[Array]:
     """Yield UᵀU for blocks U of the standardized rows, or its diagonal if they have many features."""
-    for block in lazy.blocks(lazy.in_blocks(X)):
-        standardized = (block - mean) / size
-        if X.shape[1] > MOST_ROTATED:
+    for block, roots in rows.blocks():
+        standardized = roots * (block - mean) / size
+        if block.shape[1] > MOST_ROTATED:
             yield np.square(standardized).sum(axis=0)
         else:
             yield standardized.T @ standardized

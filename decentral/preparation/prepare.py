@@ -22,7 +22,7 @@ from decentral.algorithms.run_length import ResolvedRun
 from decentral.autotune.resolve import COMPONENTS, kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
-from decentral.errors import ConfigError, DecentralError
+from decentral.errors import ConfigError, DecentralError, Notice, Topic
 from decentral.estimators import Oracle, site_batches
 from decentral.estimators.sampling import by_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
@@ -203,7 +203,7 @@ def load_problem(
     if e.kind.is_task:
         workers = e.problem["workers"]
     if warning := binding_warning(kernels.threads, ranks, workers):
-        log.warning(warning)
+        log.warning(Notice.of(Topic.SPEED, warning))
 
     with host.single_threaded(), logs.collecting_warnings() as logged, ExitStack() as cleanup:
         # The graph, and the method on it.
@@ -220,7 +220,7 @@ def load_problem(
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
             cleanup.enter_context(closed_on_error(hood))
             if trouble := ranks.trouble():
-                log.warning(trouble)
+                log.warning(Notice.of(Topic.SPEED, trouble))
             local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading))
         else:
             same_code.require(e, ranks)
@@ -329,6 +329,7 @@ def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
     checks.check_network(e, method)
     epochs.check_order(method, estimator)
     checks.check_batches(e, estimator)
+    checks.check_sample_weights(e)
     return method, estimator
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from decentral import logs, problems
 from decentral.data import duplicates, sites
-from decentral.data.rank_samples import is_per_rank
+from decentral.data.rank_samples import DividedSamples, is_per_rank, samples_of
 from decentral.data.site_paths import names_of, unclaimed
 from decentral.errors import ConfigError, listed
 from decentral.experiment import Experiment, memory, starts
@@ -81,7 +81,7 @@ def _check_one_agent_per_rank(e: Experiment, agents: int, ranks: Ranks) -> None:
         raise ConfigError(
             "faults may move agents to other ranks, and with data.per_rank their samples cannot follow: remove faults"
         )
-    if agents != ranks.size:
+    if agents != ranks.size and not isinstance(samples_of(e.data), DividedSamples):
         raise ConfigError(
             f"data.per_rank needs one rank for each agent, but the graph has {agents} agents and the number of ranks "
             f"is {ranks.size}: start {agents} ranks, or change the graph"
@@ -124,7 +124,10 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
             duplicates.Site(names[agent], hosts[rank], table.by_agent[agent]["training"])
             for agent, rank in zip(names, readers, strict=True)
         ]
-        notes += tuple(duplicates.warnings(holders, "the content of their files"))
+        evidence = "the content of their files"
+        if is_per_rank(table):
+            evidence = "their samples"
+        notes += tuple(duplicates.warnings(holders, evidence))
         dataset = replace(dataset, notes=notes)
         for note in dataset.notes:
             log.warning(note)

@@ -38,6 +38,7 @@ class OwnData(Struct, frozen=True, eq=False):
         source: What such a problem has loaded; see `ProblemKind.load`.
         has_free_intercept: Whether the last feature is a column of ones whose weights no penalty applies to.
         l2_by_feature: With `problem.precondition`, the l2 of each feature, which replaces that of the table.
+        sample_weights: With `data.sample_weight`, the factor on each sample's loss, shape (S,).
     """
 
     agents: Array
@@ -52,9 +53,10 @@ class OwnData(Struct, frozen=True, eq=False):
     source: Any = None
     has_free_intercept: bool = False
     l2_by_feature: Array | None = None
+    sample_weights: Array | None = None
 
 
-FILLED = ("X", "y", "ptr", "classes", "has_free_intercept", "l2_by_feature")
+FILLED = ("X", "y", "ptr", "classes", "has_free_intercept", "l2_by_feature", "sample_weights")
 """The fields of a problem that are filled from its data. All others are keys of [problem]."""
 
 
@@ -142,6 +144,8 @@ class Problem(Protocol):
         """Return the losses of the agents selected by a mask (n,), with a copy of their samples."""
         selected = np.repeat(who, self.sizes)
         samples = {name: getattr(self, name)[selected] for name in ("X", "y") if hasattr(self, name)}
+        if (weights := getattr(self, "sample_weights", None)) is not None:
+            samples["sample_weights"] = weights[selected]
         return dataclasses.replace(self, ptr=np.append(0, np.cumsum(self.sizes[who])), **samples)  # type: ignore[type-var]
 
     def merged(self) -> list[Any]:
@@ -303,6 +307,27 @@ class Problem(Protocol):
             μ_i, and the largest smoothness constant of one of its samples. An unknown constant is NaN.
         """
         ...
+
+
+def weighted(problem: Any, values: Array, at: Any = slice(None)) -> Array:
+    """Multiply values of the samples `at` by the `sample_weights` of a linear model, if it has any.
+
+    The values of a sample, such as its derivatives in each class, may have one further axis.
+    """
+    if problem.sample_weights is None:
+        return values
+    weights = problem.sample_weights[at]
+    if values.ndim > weights.ndim:
+        weights = weights[..., None]
+    product: Array = values * weights
+    return product
+
+
+def rows_of(problem: Any, index: Array | None) -> Any:
+    """Return `samples_of` a batch, or a slice of all samples if `index` is None."""
+    if index is None:
+        return slice(None)
+    return samples_of(problem.ptr, index)
 
 
 def sizes_of(ptr: Array, l2: float) -> Array:

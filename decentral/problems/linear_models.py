@@ -16,7 +16,16 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ProblemError, listed
 from decentral.kernels.csr import squared_norms
-from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
+from decentral.problems.base import (
+    Problem,
+    eigenvalues,
+    largest_eigenvalue,
+    rows_of,
+    samples_of,
+    sizes_of,
+    softmax,
+    weighted,
+)
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
@@ -48,6 +57,7 @@ class LinearModel(Problem):
         l2: The weight λ of the regularizer r(x) = (λ/2)‖x‖².
         has_free_intercept: Whether the regularizer leaves out the weight of the last feature.
         l2_by_feature: A separate λ for each feature. `l2` must then be the largest of them.
+        sample_weights: A factor on each sample's loss, shape (S,) and with the type of X.
 
     Raises:
         ProblemError: If an agent has no samples.
@@ -60,6 +70,7 @@ class LinearModel(Problem):
     l2: float = 0.1
     has_free_intercept: bool = field(default=False, kw_only=True)
     l2_by_feature: Array | None = field(default=None, kw_only=True)
+    sample_weights: Array | None = field(default=None, kw_only=True)
     name: ClassVar[str] = ""
     convex: ClassVar[bool] = True
     arrays: ClassVar[tuple[str, ...]] = ("X", "y")
@@ -105,7 +116,7 @@ class LinearModel(Problem):
 
     def sample_smoothness(self) -> Samples:
         """Return the smoothness constant of each sample's loss, without the regularizer."""
-        return self.largest_curvature * squared_norms(self.X)
+        return weighted(self, self.largest_curvature * squared_norms(self.X))
 
     def to_device(self, device: Device) -> LinearModel:
         moved: LinearModel = super().to_device(device)
@@ -152,6 +163,12 @@ class LinearModel(Problem):
     largest_curvature: ClassVar[float] = 1.0
 
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
+        derivatives = self._derivatives(x, index)
+        if self.sample_weights is None:
+            return derivatives
+        return weighted(self, derivatives, rows_of(self, index))
+
+    def _derivatives(self, x: Agents, index: Array | None) -> Array:
         y = self.y if index is None else self.y[samples_of(self.ptr, index)]
         if kernels.c is None or self.device is not None:
             return self.derivative(self._products(x, index), y)
@@ -172,7 +189,7 @@ class LinearModel(Problem):
     ) -> Agents:
         if index is not None and (on_device := device_samples_of(self)):
             return on_device.estimate(self, x, index, table, mean, renew)
-        if kernels.c is None or self._logistic is None:
+        if kernels.c is None or self._logistic is None or self.sample_weights is not None:
             return super().estimate(x, index, table, mean, renew)
         X, places = self._samples
         g = np.empty((self.n, self.d), self.X.dtype)
@@ -219,7 +236,7 @@ class LinearModel(Problem):
         return 0.5 * self.l2 * np.einsum("kd,kd->k", points, points)
 
     def _sample_weights(self) -> Samples:
-        return np.repeat(1.0 / self.sizes, self.sizes).astype(self.X.dtype)
+        return weighted(self, np.repeat(1.0 / self.sizes, self.sizes).astype(self.X.dtype))
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         weights, K = self._sample_weights(), len(points)
@@ -282,9 +299,12 @@ class LinearModel(Problem):
         return smooth, np.full(self.n, convexity_of_ridge(self)), single
 
     def _gram(self, samples: slice) -> Array:
-        """Return Σ_h a_h a_hᵀ / m over these m samples, or a smaller matrix with the same nonzero eigenvalues."""
+        """Return Σ_h w_h a_h a_hᵀ / m over these m samples, or a smaller matrix with the same nonzero eigenvalues."""
         X = self.X[samples]
-        return (X @ X.T if len(X) < self.d else self._weighted_gram(samples, np.ones(len(X), X.dtype))) / len(X)
+        weights = weighted(self, np.ones(len(X), X.dtype), samples)
+        if len(X) >= self.d:
+            return self._weighted_gram(samples, weights) / len(X)
+        return X @ X.T * np.sqrt(np.outer(weights, weights)) / len(X)
 
     def _weighted_gram(self, samples: slice, weights: Samples) -> Array:
         """Return Σ_h w_h a_h a_hᵀ over these samples, shape (d, d). The weights must not be negative."""

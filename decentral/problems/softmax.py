@@ -12,7 +12,7 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ProblemError
 from decentral.kernels.csr import squared_norms
-from decentral.problems.base import Problem, largest_eigenvalue, samples_of, sizes_of, softmax
+from decentral.problems.base import Problem, largest_eigenvalue, rows_of, samples_of, sizes_of, softmax, weighted
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
@@ -46,6 +46,7 @@ class Softmax(Problem):
         l2: The coefficient of the L2 regularizer.
         has_free_intercept: Whether the regularizer leaves out the weights of the last feature.
         l2_by_feature: A separate λ for each feature. `l2` must then be the largest of them.
+        sample_weights: A factor on each sample's loss, shape (S,) and with the type of X.
     """
 
     X: Array
@@ -55,6 +56,7 @@ class Softmax(Problem):
     l2: float = 0.1
     has_free_intercept: bool = field(default=False, kw_only=True)
     l2_by_feature: Array | None = field(default=None, kw_only=True)
+    sample_weights: Array | None = field(default=None, kw_only=True)
     name: ClassVar[str] = "softmax"
     label: ClassVar[str] = "softmax regression"
     targets: ClassVar[str] = "classes"
@@ -97,7 +99,7 @@ class Softmax(Problem):
 
     def sample_smoothness(self) -> Samples:
         """Return the smoothness constant of each sample's loss, without the regularizer."""
-        return self.largest_curvature * squared_norms(self.X)
+        return weighted(self, self.largest_curvature * squared_norms(self.X))
 
     def to_device(self, device: Device) -> Softmax:
         moved: Softmax = super().to_device(device)
@@ -139,6 +141,12 @@ class Softmax(Problem):
         return t
 
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
+        errors = self._errors(x, index)
+        if self.sample_weights is None:
+            return errors
+        return weighted(self, errors, rows_of(self, index))
+
+    def _errors(self, x: Agents, index: Array | None) -> Array:
         if self._compiled:
             t = np.empty((*(self.y if index is None else index).shape, self.classes), x.dtype)
             kernels.c.glm_coefficients(
@@ -164,7 +172,7 @@ class Softmax(Problem):
     ) -> Agents:
         if index is not None and (on_device := device_samples_of(self)):
             return on_device.estimate(self, x, index, table, mean, renew)
-        if not self._compiled:
+        if not self._compiled or self.sample_weights is not None:
             return super().estimate(x, index, table, mean, renew)
         g = np.empty((self.n, self.d), self.X.dtype)
         flat_table = None if table is None else table.reshape(-1)
@@ -195,6 +203,10 @@ class Softmax(Problem):
     def regularizer(self, x: Agents) -> Agents | float:
         return ridge_gradient(self, x) if self.l2 else 0.0
 
+    def _weights(self) -> Samples:
+        """Return the weight of each sample in its agent's loss."""
+        return weighted(self, np.repeat(1.0 / self.sizes, self.sizes))
+
     def _parts(self) -> list[slice]:
         rows = max(1, PART // self.X.shape[1])
         return [slice(first, first + rows) for first in range(0, len(self.X), rows)]
@@ -207,7 +219,7 @@ class Softmax(Problem):
         return np.asarray(sum(weights[part].T @ self.X[part] for part in self._parts()))
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
-        weights = np.repeat(1.0 / self.sizes, self.sizes)
+        weights = self._weights()
 
         def of_point(W: Array) -> tuple[float, Array]:
             t = self._logits(W)
@@ -224,7 +236,7 @@ class Softmax(Problem):
         return 0.5 * ridge * np.einsum("kd,kd->k", points, points) + losses, ridge * points + gradients
 
     def error_rate(self, points: Array) -> Array:
-        weights = np.repeat(1.0 / self.sizes, self.sizes)
+        weights = self._weights()
         return np.array([weights @ (self._logits(W).argmax(axis=1) != self.y) for W in self._matrix(points)])
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
@@ -245,7 +257,7 @@ class Softmax(Problem):
 
     def hessian(self, point: Array) -> Array:
         p = self.X.shape[1]
-        weights = np.repeat(1.0 / self.sizes, self.sizes)
+        weights = self._weights()
         prob = self._error(self._logits(self._matrix(point)))
         prob[np.arange(len(prob)), self.y] += 1
         H = np.empty((self.classes, p, self.classes, p))
@@ -261,6 +273,8 @@ class Softmax(Problem):
 
     def constants(self) -> tuple[Array, Array, Array]:
         parts = (self.X[own] for own in self.slices())
+        if (weights := self.sample_weights) is not None:
+            parts = (np.sqrt(weights[own, None]) * self.X[own] for own in self.slices())
         grams = ((X @ X.T if X.shape[1] > max(len(X), WIDE) else X.T @ X) / len(X) for X in parts)
         smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
         per_sample = self.sample_smoothness()

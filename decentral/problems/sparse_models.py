@@ -9,7 +9,7 @@ import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.kernels.csr import canonical, is_sparse
-from decentral.problems.base import samples_of, sizes_of
+from decentral.problems.base import rows_of, sizes_of, weighted
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic, NonconvexLogistic
 from decentral.problems.penalty import convexity_of_ridge, penalized
 from decentral.problems.softmax import Softmax
@@ -42,11 +42,9 @@ class SparseGradients:
         """Return x as a view of shape (n, C, p), for C outputs and p features."""
         return x.reshape(len(x), self.d // self.X.shape[1], self.X.shape[1])
 
-    def _at(self, index: Array | None) -> Any:
-        return slice(None) if index is None else samples_of(self.ptr, index)
-
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
-        return self._coefficients_from(self.rows.take(index).products(self._models(x)), self._at(index))
+        at = rows_of(self, index)
+        return weighted(self, self._coefficients_from(self.rows.take(index).products(self._models(x)), at), at)
 
     def combine(self, coefficients: Array, index: Array | None = None) -> Agents:
         out = np.zeros((self.n, self.d), self.X.dtype)
@@ -61,8 +59,8 @@ class SparseGradients:
         mean: Agents | None = None,
         renew: bool = False,
     ) -> Agents:
-        samples, at, dtype = self.rows.take(index), self._at(index), self.X.dtype
-        new = self._coefficients_from(samples.products(self._models(x)), at)
+        samples, at, dtype = self.rows.take(index), rows_of(self, index), self.X.dtype
+        new = weighted(self, self._coefficients_from(samples.products(self._models(x)), at), at)
         change = (new if table is None else new - table[at]).reshape(-1, self.d // self.X.shape[1])
         sizes = np.repeat(self.sizes, self.sizes if index is None else index.shape[1]).astype(dtype)[:, None]
         g = self.regularizer(x)  # the rest is added to it in place
@@ -87,7 +85,7 @@ class SparseGradients:
         return np.asarray(weights.T @ self.X)
 
     def _weights(self) -> Array:
-        return np.repeat(1.0 / self.sizes, self.sizes)
+        return weighted(self, np.repeat(1.0 / self.sizes, self.sizes))
 
 
 class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
@@ -100,7 +98,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
             self.X = canonical(self.X).astype(self.X.dtype)
         self.y = np.ascontiguousarray(self.y, dtype=self.X.dtype)
         self.n, self.d = len(self.ptr) - 1, self.X.shape[1]
-        self.sizes, self.rows = sizes_of(self.ptr, self.l2), SparseRows(self.X, self.ptr)
+        self.sizes, self.rows = sizes_of(self.ptr, self.l2), SparseRows(self.X, self.ptr, self.sample_weights)
         self._logistic = type(self).derivative is Logistic.derivative
 
     def _coefficients_from(self, products: Array, at: Any) -> Array:
@@ -153,7 +151,7 @@ class SparseNonconvexLogistic(NonconvexLogistic, SparseLogistic):
 class SparseLeastSquares(LeastSquares, SparseLinearModel):
     def constants(self) -> tuple[Array, Array, Array]:
         smooth, convex, single = SparseLinearModel.constants(self)
-        for i, (_, block, transpose) in enumerate(self.rows.blocks):
+        for i, (block, transpose) in enumerate(self.rows.weighted_blocks()):
             if self.d <= min(block.shape[0], NARROW):
                 convex[i] += max(self._least_curvature((transpose @ block).toarray(), block.shape[0]), 0.0)
         return smooth, convex, single
@@ -168,7 +166,7 @@ class SparseSoftmax(SparseGradients, Softmax):  # type: ignore[misc]
         X = self.X
         self.X = np.empty((0, X.shape[1]), X.dtype)  # The dense class needs only the width and the dtype.
         super().__post_init__()
-        self.X, self.rows = X, SparseRows(X, self.ptr)
+        self.X, self.rows = X, SparseRows(X, self.ptr, self.sample_weights)
 
     def _coefficients_from(self, products: Array, at: Any) -> Array:
         return self._error(products, at)
@@ -180,12 +178,12 @@ class SparseSoftmax(SparseGradients, Softmax):  # type: ignore[misc]
         """Return the function v ↦ Σ_i ∇²f_i(point) v."""
         probabilities = self._error(np.ascontiguousarray(self.X @ self._matrix(point).T))
         probabilities[np.arange(len(self.y)), self.y] += 1
-        weighted = self._weights()[:, None] * probabilities
+        shares = self._weights()[:, None] * probabilities
 
         def times(v: Array) -> Array:
             t = self.X @ self._matrix(v).T
             t -= (probabilities * t).sum(axis=1, keepdims=True)
-            return np.asarray(self.X.T @ (weighted * t)).T.ravel() + self.n * self.l2 * penalized(self, v)
+            return np.asarray(self.X.T @ (shares * t)).T.ravel() + self.n * self.l2 * penalized(self, v)
 
         return times
 

@@ -5,6 +5,7 @@ An agent's results depend on its own samples alone, and are added in their order
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import cached_property
 from itertools import pairwise
 from typing import Any
@@ -23,10 +24,14 @@ LANCZOS_STEPS, LANCZOS_TOLERANCE = 100, 1e-8
 
 
 class SparseRows:
-    """Samples X (S, p), of which agent r has the rows ptr[r] : ptr[r + 1]. Models are (n, C, p), for C outputs."""
+    """Samples X (S, p), of which agent r has the rows ptr[r] : ptr[r + 1]. Models are (n, C, p), for C outputs.
 
-    def __init__(self, X: Sparse, ptr: Array):
+    The `sample_weights` enter only the curvatures.
+    """
+
+    def __init__(self, X: Sparse, ptr: Array, sample_weights: Array | None = None):
         self.X, self.ptr, self.n = X, ptr, len(ptr) - 1
+        self.sample_weights = sample_weights
 
     @cached_property
     def blocks(self) -> list[tuple[slice, Sparse, Any]]:
@@ -57,14 +62,26 @@ class SparseRows:
         for total, (rows, _, transpose) in zip(out, self.blocks, strict=True):
             total += (transpose @ weights[rows]).T
 
+    def weighted_blocks(self) -> Iterator[tuple[Sparse, Any]]:
+        """Yield each agent's matrix and its transpose, with each row multiplied by the root of its weight."""
+        for rows, block, transpose in self.blocks:
+            if self.sample_weights is None:
+                yield block, transpose
+                continue
+            roots = np.repeat(np.sqrt(self.sample_weights[rows]), np.diff(block.indptr))
+            scaled = type(block)((block.data * roots, block.indices, block.indptr), shape=block.shape)
+            yield scaled, scaled.T
+
     def largest_squares(self) -> Array:
         """Return the largest squared norm of each agent's samples, shape (n,)."""
-        largest = [csr.squared_norms(own).max() for _, own, _ in self.blocks]
+        largest = [csr.squared_norms(own).max() for own, _ in self.weighted_blocks()]
         return np.array(largest, np.float64)
 
     def largest_eigenvalues(self) -> Array:
         """Return the largest eigenvalue of Σ_h a_h a_hᵀ / m_i over each agent's m_i samples a_h, shape (n,)."""
-        return np.array([_squared_norm(block, transpose) / block.shape[0] for _, block, transpose in self.blocks])
+        return np.array(
+            [_squared_norm(block, transpose) / block.shape[0] for block, transpose in self.weighted_blocks()]
+        )
 
 
 class Batch:

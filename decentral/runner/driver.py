@@ -24,12 +24,13 @@ from msgspec.structs import replace
 from decentral import host, kernels, logs
 from decentral._compat import wrong_start
 from decentral.data.rank_samples import is_per_rank
-from decentral.errors import ConfigError, DecentralError, DivergedError, several
+from decentral.errors import ConfigError, DecentralError, DivergedError, Notice, Topic, several
 from decentral.experiment import Experiment, load
 from decentral.experiment.site_files import SiteTable
-from decentral.launcher import launched, survivable
+from decentral.launcher import launched
 from decentral.loop import Setup
-from decentral.neighborhood.ranks import Ranks, fail_together
+from decentral.neighborhood.ranks import Ranks
+from decentral.networks import tensors
 from decentral.preparation import sites
 from decentral.preparation.prepare import Loaded, closed_on_error, complete, load_problem
 from decentral.preparation.reading import Reading
@@ -123,13 +124,12 @@ def run_as_requested(
 ) -> Outcome:
     """Do what `run` does."""
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
-    with logs.listening(logs.without_repeats(listener)):  # each attempt repeats the set-up
+    # Each attempt repeats the set-up, and so its messages.
+    with logs.listening(logs.without_repeats(listener)), tensors.restoring_stream():
         if launched() > 1:
             watchdog.watch.limit = experiment.transport.timeout
         if ranks is None:
-            ranks = Ranks.start()
-            if ranks.size > 1 and not survivable():  # the user's script may fail on one rank between two runs
-                fail_together()
+            ranks = Ranks.of(None)
         elif ranks.comm is not None:
             ranks.comm.watch.limit = experiment.transport.timeout
         ranks.meet()
@@ -442,7 +442,7 @@ class Driver:
         """Prepare an attempt from round 0, with all agents and the next step sizes."""
         assert self.attempt is not None and ending.detail is not None
         if self.ranks.rank == 0:
-            log.warning(ending.detail)
+            log.warning(Notice.of(Topic.RESTART, ending.detail))
         if self.left is not None or self.attempt.experiment.gone != self.experiment.gone:
             self._searches = {}
         self.restart, self.history = self.restart + 1, self.attempt.output.attempts

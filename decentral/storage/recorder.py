@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, FolderError, Notice, Topic, unknown
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, remove_checkpoints
 from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
@@ -148,7 +148,8 @@ class Recorder:
             self.trouble = ""
         except (OSError, ConfigError) as error:
             if not self.trouble:
-                log.warning(f"{unwritable(self.folder, error)}. The run continues, and retries later")
+                trouble = f"{unwritable(self.folder, error)}. The run continues, and retries later"
+                log.warning(Notice.of(Topic.FOLDER, trouble))
             self.trouble, self._failed = str(unwritable(self.folder, error)), time.monotonic()
 
     def _complete_training(self, sync: bool = False) -> None:
@@ -236,7 +237,7 @@ def unwritable(folder: Path, error: Exception) -> ConfigError:
     if isinstance(error, ConfigError):
         return error
     why = getattr(error, "strerror", None) or error
-    return ConfigError(f'cannot write the run folder "{folder}": {why}')
+    return FolderError(f'cannot write the run folder "{folder}": {why}')
 
 
 def write_record(folder: Path, record: RunRecord) -> None:

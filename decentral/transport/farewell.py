@@ -6,6 +6,7 @@ one, which costs one message however large the job is.
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import numpy as np
@@ -14,6 +15,27 @@ from mpi4py import MPI
 from decentral.state import Array
 from decentral.transport.tags import Tag
 from decentral.transport.watchdog import Watchdog
+
+LAST_WAIT = 0.2
+"""Seconds that the end of MPI waits for notices. Some libraries warn of a message that arrives after its receive has ended."""
+_awaited: list[MPI.Request] = []
+"""The receives of notices from ranks that have not left yet. Without one, a notice could reach the next communicator."""
+
+
+def end_receives() -> None:
+    """Complete or cancel these receives, before MPI ends. An active receive must not be freed."""
+    deadline = time.monotonic() + LAST_WAIT
+    while not MPI.Request.Testall(_awaited) and time.monotonic() < deadline:
+        time.sleep(0.001)
+    for request in filter(None, _awaited):
+        request.Cancel()
+        request.Wait()
+    _awaited.clear()
+
+
+def finish_later(request: MPI.Request) -> None:
+    """Leave an active receive to `end_receives`, and forget those that have completed."""
+    _awaited[:] = [one for one in (*_awaited, request) if not one.Test()]
 
 
 def lasting_buffer(count: int) -> Array:
@@ -55,5 +77,4 @@ class Farewell:
     def leave(self) -> None:
         """Tell the next rank, without waiting for it, that this one takes part in no further run."""
         self._comm.Isend(self._meetings, self._next, Tag.FAREWELL).Free()
-        if self._notice:
-            self._notice.Free()
+        finish_later(self._notice)

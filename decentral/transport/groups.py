@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from decentral.transport.farewell import Farewell, lasting_buffer
+from decentral.transport.farewell import Farewell, finish_later, lasting_buffer
 from decentral.transport.finalization import Cleanup
 from decentral.transport.host_names import HostNames
 from decentral.transport.mpi import MPI, THREADS, Watched, check_thread
@@ -31,7 +31,7 @@ class Group:
     def _close(self) -> None:
         self.watch.stop()
         for rank in self.watch.unanswered():  # Without a receive, a late answer could reach the next communicator.
-            self.duplicate.Irecv(lasting_buffer(2), rank, Tag.WATCHDOG_ANSWER).Free()
+            finish_later(self.duplicate.Irecv(lasting_buffer(2), rank, Tag.WATCHDOG_ANSWER))
         self.duplicate.Free()  # It is collective, so no rank may leave it out.
 
 

@@ -30,7 +30,7 @@ from decentral.errors import TransportError, rebuild_mpi4py
 from decentral.kernels.cuda_aware import supports_cuda
 from decentral.state import Array
 from decentral.transport import collectives, finalization, fragments, overhead
-from decentral.transport.farewell import Farewell
+from decentral.transport.farewell import Farewell, end_receives
 from decentral.transport.host_names import HostNames
 from decentral.transport.progress import progress
 from decentral.transport.roll_call import call_roll
@@ -108,6 +108,7 @@ def _duplicate_world(has_just_started: bool) -> MPI.Comm:
 def _leave() -> None:
     """Stop the watchdog. A script that is known to have failed then aborts the job, as under `python -m mpi4py`."""
     watch.stop()
+    end_receives()
     if watch.barrier_at_exit or finalization.is_explicit or SURVIVES or MPI.COMM_WORLD.size == 1:
         return
     if finalization.patience is not None:  # MPI_Finalize waits for the others, and the alarm ends that.

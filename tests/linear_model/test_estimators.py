@@ -24,6 +24,7 @@ X = encoded(FRAME).to_numpy()
 
 
 @pytest.mark.filterwarnings("ignore::sklearn.exceptions.SkipTestWarning")
+@pytest.mark.filterwarnings("ignore:Logistic.* has not converged")  # One check weights its classes by 1,000 and 0.0001.
 @pytest.mark.parametrize("estimator", [LogisticRegression, Ridge])
 def test_the_checks_of_scikit_learn(estimator):
     estimator_checks.check_estimator(estimator())

@@ -53,6 +53,15 @@ def test_sparse_samples(world):
     np.testing.assert_allclose(Ridge().fit(X[rows], y[rows]).predict(X), right, atol=1e-4 * y.std())
 
 
+def test_balanced_classes_count_the_rows_of_all_ranks(world):
+    rows = own_rows(LABELS, world)
+    weights = 1.0 + np.arange(len(LABELS)) % 3
+    weights[world.bcast(rows)] = 0  # No row of rank 0 counts.
+    keys = {"class_weight": "balanced", "random_state": world.rank}
+    theirs = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12, **keys).fit(encoded(FRAME), LABELS, weights)
+    assert_same_model(LogisticRegression(**keys).fit(FRAME.iloc[rows], LABELS[rows], weights[rows]), theirs, FRAME)
+
+
 def test_groups_of_ranks_fit_their_own_models(world):
     group = world.Split(world.rank % 2)
     rows = own_rows(FRAME.age.to_numpy(), group)
@@ -66,6 +75,7 @@ def test_groups_of_ranks_fit_their_own_models(world):
     ("change", "message"),
     [
         ({"C": 2}, "C is 1 on rank 0 and 2 on rank 1"),
+        ({"class_weight": {"no": 2}}, 'class_weight is None on rank 0 and {"no": 2} on rank 1'),
         ({"graph": "path"}, 'graph is "ring" on rank 0 and "path" on rank 1'),
         ({"X": FRAME.drop(columns="age")}, "only one of ranks 0 and 1 has the columns age"),
         ({"X": FRAME.assign(age=np.nan)}, 'rank 1: the column "age" of X contains NaN'),

@@ -15,7 +15,7 @@ from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood
 from decentral.problems import can_free_intercept
-from decentral.problems.base import softmax
+from decentral.problems.base import softmax, weighted
 from decentral.problems.penalty import intercepts_of
 from decentral.problems.pooled import weights_of
 from decentral.state import Array
@@ -78,7 +78,7 @@ def _mean_residuals(problem: Any, hood: Neighborhood, x: Array) -> Array:
         residuals = (np.tanh(scores / 2) - labels) / 2
     else:
         residuals = scores - labels
-    by_agent = np.add.reduceat(residuals, problem.ptr[:-1]) / problem.sizes[:, None]
+    by_agent = np.add.reduceat(weighted(problem, residuals), problem.ptr[:-1]) / problem.sizes[:, None]
     if (weights := weights_of(problem)) is not None:
         by_agent *= weights[:, None]
     return np.asarray(hood.sum(by_agent.sum(axis=0)) / agents)

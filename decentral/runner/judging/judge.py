@@ -16,7 +16,7 @@ import math
 from contextlib import suppress
 
 from decentral import logs
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, Notice, Topic
 from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
 from decentral.runner.judging import final_checks, findings, health, hindsight, task_faults
@@ -146,7 +146,7 @@ class Judge:
         warning = f"the run expected about {setup.expected:,.0f} rounds, but {needs}"
         if not self.experiment.max_rounds:
             warning += ". max_rounds sets a limit"
-        log.warning(warning)
+        log.warning(Notice.of(Topic.SPEED, warning))
 
     def leaves_models(self, ending: Ending) -> bool:
         """Whether the models at the row of this ending are worth keeping."""

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs, problems
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, Notice, Topic
 from decentral.runner.models.model_choice import chosen_models, folder_of, record_of
 from decentral.state import Array
 from decentral.storage.models import Models
@@ -142,7 +142,7 @@ def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
         )
     require_scaling(folder, record.data)
     if record.shortfall and not best:
-        log.warning(f"{folder} {record.shortfall}")
+        log.warning(Notice.of(Topic.FOLDER, f"{folder} {record.shortfall}"))
 
 
 def _parameters(models: Models, row: int | None) -> Array:

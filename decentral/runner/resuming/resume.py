@@ -9,7 +9,7 @@ from typing import Any
 
 from decentral import logs
 from decentral._compat.run_records import upgrade
-from decentral.errors import ConfigError, several
+from decentral.errors import ConfigError, FolderError, Notice, Topic, several
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
@@ -107,9 +107,9 @@ def take(lock: Lock) -> None:
         # `decentral launch` restarts as soon as mpirun has ended, and ranks may outlive it by some seconds.
         lock.take(30.0 if "DECENTRAL_RESTARTS" in os.environ else LOCK_TIMEOUT)
     except OSError as error:
-        raise ConfigError(f"{unwritable(lock.folder, error)}. Set out to a writable folder") from None
+        raise FolderError(f"{unwritable(lock.folder, error)}. Set out to a writable folder") from None
     if lock.trouble:
-        log.warning(lock.trouble)
+        log.warning(Notice.of(Topic.FOLDER, lock.trouble))
 
 
 def set_aside_if_changed(e: Experiment) -> None:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import logs
+from decentral.data import scratch
 from decentral.errors import DivergedError
 from decentral.experiment.spacing import log_spacing
 from decentral.loop import rounds
@@ -408,6 +409,8 @@ class Attempt:
 
     def _save(self, keep: int, later: list[Row] | None = None) -> None:
         """Write a checkpoint; `later` has the rows from the ending up to this state. COLLECTIVE."""
+        if not scratch.may_use_files():  # The table of a gradient estimator can reveal the samples.
+            return
         facts = {"seconds": self.seconds, "rows": later or [], "scale": self.course.scale}
         facts["errors"] = self.course.errors.stored()
         facts["misses"] = self.course.misses.stored()

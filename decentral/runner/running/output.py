@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import logs
-from decentral.errors import several
+from decentral.errors import Notice, Topic, several
 from decentral.estimators.training import mode_of
 from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import row_spacing
@@ -403,6 +403,7 @@ class Output:
             costly = metrics_traffic.warnings(
                 self.experiment, self.metrics, sent, traffic.transport_bytes, self._spacing, k
             )
+            costly = [Notice.of(Topic.SPEED, warning) for warning in costly]
             warnings = [*self._warnings(ending, k, traffic.saturated), *costly, *self.warnings]
             for message in warnings:
                 log.warning(message)
@@ -458,7 +459,7 @@ class Output:
                 f"the models and the trace are those of attempt {best.restart + 1} of {self.attempts[-1].restart + 1}, "
                 f"which came nearest to the target, and ended in round {best.round}"
             )
-            log.warning(warning)
+            log.warning(Notice.of(Topic.RESTART, warning))
             record.warnings = [*record.warnings, warning]
             self.x = final.stored_models(folder)
             return {"row": read_last(folder / "trace.csv")}

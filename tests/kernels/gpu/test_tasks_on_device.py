@@ -108,7 +108,8 @@ def test_cupy_works_on_the_stream_of_pytorch(gpu, monkeypatch):
 
         patch.setattr(torch.cuda, "set_device", set_device_with_stream)
         assert jobs.run("noisy", device="cuda:1", graph="path:2").status == "finished"
-        assert provided.cuda.cupy_stream == 7
+        assert provided.cuda.stream.cuda_stream == 7
+        assert provided.cuda.cupy_stream == 0  # The script has its own stream back.
 
 
 def wide_run(overrides=(), resume=False, **keys):

@@ -218,6 +218,13 @@ def _connect(cupy, monkeypatch):
         function = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *arguments, **named: check() or function(*arguments, **named))
 
+    def current_stream():
+        stream = Reusable(cuda, "cupy_stream", cuda.cupy_stream)
+        stream.synchronize = synchronize
+        return stream
+
+    synchronize = cupy.cuda.get_current_stream().synchronize
+    cupy.cuda.get_current_stream = current_stream
     cupy.cuda.Device, cupy.cuda.PythonFunctionAllocator = device, allocator
     cupy.cuda.ExternalStream = lambda pointer, number: Reusable(cuda, "cupy_stream", pointer)
     cupy.cuda.using_allocator = lambda allocate: setting(cuda, "cupy_allocator", allocate)

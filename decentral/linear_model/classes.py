@@ -1,0 +1,70 @@
+"""The classes of a fit, and their weights, on the rows of all ranks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from numbers import Real
+from typing import Any
+
+import numpy as np
+
+from decentral.errors import EstimatorError, listed
+from decentral.linear_model.solver import Rows
+from decentral.neighborhood.ranks import Ranks
+from decentral.state import Array
+
+
+def weighted_classes(rows: Rows, class_weight: Any, ranks: Ranks) -> tuple[Array, Rows]:
+    """Return the sorted labels, and the rows with the numbers of their classes and their final weights. COLLECTIVE.
+
+    A class whose rows all have the weight 0 is left out, as these rows are.
+    """
+    classes = _labels_of_all_ranks(rows.y, ranks)
+    numbers = np.searchsorted(classes, rows.y)
+    weights = rows.weights
+    totals = np.sum(ranks.all_gather(np.bincount(numbers, weights, len(classes))), axis=0)
+    if class_weight is not None:
+        factors = _factors(class_weight, classes, totals)
+        totals = totals * factors
+        weights = factors[numbers]
+        if rows.weights is not None:
+            weights *= rows.weights
+    is_present = totals > 0
+    if is_present.sum() < 2:
+        found = listed([repr(label) for label in classes[is_present].tolist()]) or "none"
+        raise EstimatorError(f"y has only one class that counts, {found}: a classification needs at least two")
+    renumbered = np.maximum(np.cumsum(is_present) - 1, 0)
+    return classes[is_present], Rows(rows.X, renumbered[numbers], weights)
+
+
+def _factors(class_weight: Any, classes: Array, totals: Array) -> Array:
+    """Return the weight of each class, given the sums of its rows' weights."""
+    if isinstance(class_weight, str) and class_weight == "balanced":
+        equal_share = totals.sum() / np.count_nonzero(totals)
+        return np.divide(equal_share, totals, out=np.zeros(len(totals)), where=totals > 0)
+    if not isinstance(class_weight, Mapping):
+        raise EstimatorError(f'class_weight = {class_weight!r}: give "balanced", a dictionary of labels, or None')
+    labels = classes.tolist()
+    unweighted = [label for label in labels if label not in class_weight]
+    unused = [label for label in class_weight if label not in labels]
+    if unweighted and unused:  # As in scikit-learn, either alone is allowed.
+        raise EstimatorError(
+            f"class_weight has {listed([*map(repr, unused)])}, which y lacks, and no weight for "
+            f"{listed([*map(repr, unweighted)])}: give the labels of y as its keys"
+        )
+    for label, weight in class_weight.items():
+        if not isinstance(weight, Real) or not 0 <= float(weight) < np.inf:
+            raise EstimatorError(f"class_weight[{label!r}] = {weight!r}: give a finite number, at least 0")
+    return np.array([class_weight.get(label, 1.0) for label in labels], np.float64)
+
+
+def _labels_of_all_ranks(labels: Array, ranks: Ranks) -> Array:
+    """Return the sorted labels that occur on any rank. COLLECTIVE."""
+    classes = np.unique(labels)
+    if ranks.size > 1:
+        own = {"labels": classes.tolist(), "dtype": classes.dtype.str}
+        of_ranks = ranks.all_gather(own)
+        if len({isinstance(other["labels"][0], str) for other in of_ranks}) > 1:
+            raise EstimatorError("y has text on some ranks and numbers on others: give labels of one type")
+        classes = np.unique(np.concatenate([np.array(other["labels"], other["dtype"]) for other in of_ranks]))
+    return classes

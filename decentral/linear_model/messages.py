@@ -1,0 +1,53 @@
+"""The warnings and errors of a run, in the terms of an estimator. They are selected by their kind, never by their text."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from decentral.errors import AutoRoundsError, DecentralError, EstimatorError, FolderError, Notice, Topic
+
+IRRELEVANT = (Topic.SPEED, Topic.RESTART, Topic.FOLDER, Topic.LABEL_CODINGS)
+"""These do not bear on the fitted model. The run sees only the numbers of the classes, which `fit` has agreed on."""
+REMEDIES = {
+    Topic.SAME_DATA: "Each rank should pass only its own rows",
+    Topic.IGNORED_AUTO: "Give a value in the table `algorithm`",
+}
+"""They replace advice on configuration keys."""
+
+
+def relevant(warnings: Iterable[str], has_several_ranks: bool) -> list[str]:
+    """Return the warnings that bear on the fitted model. One without a topic always does."""
+    texts = []
+    for warning in warnings:
+        if not isinstance(warning, Notice):
+            texts.append(str(warning))
+        elif warning.topic is Topic.SAME_DATA and not has_several_ranks:  # `fit` has divided the rows itself.
+            continue
+        elif warning.topic in REMEDIES:
+            texts.append(f"{warning.finding}. {REMEDIES[warning.topic]}")
+        elif warning.topic not in IRRELEVANT:
+            texts.append(str(warning))
+    return list(dict.fromkeys(texts))
+
+
+@contextmanager
+def as_estimator_error() -> Iterator[None]:
+    """Raise each error of a run as an EstimatorError, because users of scikit-learn catch ValueError."""
+    try:
+        yield
+    except EstimatorError:
+        raise
+    except AutoRoundsError as error:
+        raise EstimatorError(f'{error.reason}: choose a method that converges to the optimum, such as "lead"') from None
+    except FolderError:
+        raise EstimatorError(no_folder(tempfile.gettempdir())) from None
+    except DecentralError as error:
+        raise EstimatorError(str(error)) from None
+
+
+def no_folder(parent: str) -> str:
+    return (
+        f"a fit keeps its record in a temporary folder, and cannot write one in {parent}: set TMPDIR to another folder"
+    )
