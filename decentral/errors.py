@@ -274,6 +274,8 @@ class Topic(Enum):
     SAME_DATA = auto()
     LABEL_CODINGS = auto()
     IGNORED_AUTO = auto()
+    COEFFICIENT_ERROR = auto()
+    """The gradient is too large to show that the coefficients are right."""
 
 
 class Notice(str):

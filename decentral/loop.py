@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
-    from decentral.problems.coordinates import Coordinates
+    from decentral.problems.sparse_coordinates import AnyCoordinates
 
 
 @dataclass(eq=False)
@@ -114,11 +114,11 @@ class Setup:
             self.problem.close()
 
     @property
-    def coordinates(self) -> Coordinates | None:
+    def coordinates(self) -> AnyCoordinates | None:
         """With problem.precondition, the coordinates of the states. Their `to_original` gives the weights of the features."""
         if self.data is None:
             return None
-        coordinates: Coordinates | None = self.data.coordinates
+        coordinates: AnyCoordinates | None = self.data.coordinates
         return coordinates
 
     @property

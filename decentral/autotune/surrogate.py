@@ -305,6 +305,8 @@ def reduced_width(kind: Any, facts: Facts) -> int:
         return facts.d
     columns: int = kind.X.shape[1]
     outputs = facts.d // columns
+    if has_sparse_samples(kind) and kind.l2_by_feature is not None:
+        return facts.d
     if has_sparse_samples(kind):
         return min(columns, SKETCH_COLUMNS[0]) * outputs
     return max(columns, MIN_COLUMNS * outputs)  # At least one whole sample of each agent is read.
@@ -332,7 +334,7 @@ def _sketched(losses: Losses, kind: Any, facts: Facts) -> Problem:
     width = int(np.clip(MAX_HESSIAN_ENTRIES * columns // (facts.agents * facts.d), *SKETCH_COLUMNS))
     if not facts.stochastic:
         wide = subsample(wide, math.ceil(2 * wide.X.nnz * (facts.d // columns) / MAX_DATA_ENTRIES))
-    if columns > width:
+    if columns > width and wide.l2_by_feature is None:  # Hashing would undo a preconditioning.
         draws = (2 * width * Key(0, Purpose.TEST, 4, np.arange(1)).uniform(columns)[0]).astype(np.int32)
         places = draws // 2 % width
         if wide.has_free_intercept:  # It keeps the last column to itself.

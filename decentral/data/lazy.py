@@ -100,12 +100,12 @@ def of_array(X: Any) -> Any:
     return X
 
 
-def blocks(X: Any) -> Iterator[Array]:
+def blocks(X: Any, least_rows: int = 1) -> Iterator[Array]:
     """Yield consecutive blocks of rows. An array is one block."""
     if not isinstance(X, Rows):
         yield X
         return
-    step = max(1, BLOCK // X.shape[1])
+    step = max(least_rows, BLOCK // X.shape[1])
     for first in range(0, len(X), step):
         yield X.read(np.arange(first, min(first + step, len(X))))
 

@@ -25,7 +25,8 @@ from decentral.kinds.base import Evaluator
 from decentral.metrics.held_out import CommonRows, HeldOut, SiteRows
 from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem
-from decentral.problems.coordinates import Coordinates
+from decentral.problems.coordinates import LEAST_BLOCK
+from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.registry import named
 from decentral.state import Array
 from decentral.storage.run_record import DataFacts, Holding
@@ -84,7 +85,7 @@ class Data(Struct, eq=False):
     split: str
     shares: Shares | None = None
     first_reader: bool = False
-    coordinates: Coordinates | None = None
+    coordinates: AnyCoordinates | None = None
     weight_factors: Array | None = None
 
     @property
@@ -285,12 +286,22 @@ class Data(Struct, eq=False):
         ).content  # fmt: skip
 
 
-def _in_coordinates(X: Array, ptr: Array, coordinates: Coordinates, dtype: str, in_file: bool) -> Array:
+def _in_coordinates(X: Array, ptr: Array, coordinates: AnyCoordinates, dtype: str, in_file: bool) -> Array:
     """Return the samples in these coordinates. Each block has rows of one agent, so its bits do not depend on the others."""
+    if sparse.is_sparse(X):
+        of_agents = (sparse.view(X, start, stop) for start, stop in itertools.pairwise(ptr))
+        blocks = (coordinates.samples(rows).astype(dtype) for own in of_agents for rows in sparse.blocks(own))
+        if in_file:
+            return sparse.joined(blocks)  # type: ignore[no-any-return]
+        from scipy.sparse import vstack
+
+        return vstack(list(blocks), format="csr")  # type: ignore[no-any-return]
     changed = np.empty(X.shape, dtype)
     if in_file:
         changed = scratch.zeros(X.shape, np.dtype(dtype))
     height = max(1, lazy.BLOCK // X.shape[1])
+    if coordinates.is_rotated:
+        height = max(height, LEAST_BLOCK)
     for start, stop in itertools.pairwise(ptr):
         for first in range(start, stop, height):
             block = slice(first, min(first + height, stop))

@@ -165,7 +165,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             "max_rounds": int(self.max_iter or MAX_ROUNDS),
         }
         tolerance = float(self.tol)
-        if rows.X.shape[1] > count:
+        if rows.X.shape[1] >= count:
             tolerance *= WIDE_TOLERANCE
         solution = solver.solve(rows, keys, tolerance, ranks)
 
@@ -179,6 +179,10 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             fit.shortfall = (
                 f"after {solution.rounds} rounds: the gradient norm is {solution.gradient_norm:.1e}, and "
                 f"tol = {self.tol:g}. Increase max_iter or tol"
+            )
+        elif finding := ranks.share(lambda: messages.coefficient_error(fit.warnings)):
+            fit.shortfall = (
+                f"after {solution.rounds} rounds: {finding}. Strengthen the penalty, or lower tol and increase max_iter"
             )
         return solution
 

@@ -18,7 +18,7 @@ REMEDIES = {
 
 
 def relevant(warnings: Iterable[str], has_several_ranks: bool) -> list[str]:
-    """Return the warnings that bear on the fitted model. One without a topic always does."""
+    """Return the warnings that bear on the fitted model, except `coefficient_error`. One without a topic always does."""
     texts = []
     for warning in warnings:
         if not isinstance(warning, Notice):
@@ -27,9 +27,15 @@ def relevant(warnings: Iterable[str], has_several_ranks: bool) -> list[str]:
             continue
         elif warning.topic in REMEDIES:
             texts.append(f"{warning.finding}. {REMEDIES[warning.topic]}")
-        elif warning.topic not in IRRELEVANT:
+        elif warning.topic not in (*IRRELEVANT, Topic.COEFFICIENT_ERROR):
             texts.append(str(warning))
     return list(dict.fromkeys(texts))
+
+
+def coefficient_error(warnings: Iterable[str]) -> str:
+    """Return the finding that the coefficients may be wrong in spite of a small gradient, or ""."""
+    notices = (warning for warning in warnings if isinstance(warning, Notice))
+    return next((notice.finding for notice in notices if notice.topic is Topic.COEFFICIENT_ERROR), "")
 
 
 @contextmanager

@@ -118,7 +118,7 @@ def share_of(table: Table, ranks: Ranks) -> Share:
         X = on_each(ranks, lambda: frames.encoded(table, inputs))
 
     largest = max(other["shape"][0] for other in of_ranks) * X.shape[1]
-    is_small = X.shape[1] < MOST_ROTATED and largest <= MOST_DENSE_ENTRIES
+    is_small = X.shape[1] <= MOST_ROTATED and largest <= MOST_DENSE_ENTRIES
     if is_small or any(other["is_dense"] for other in of_ranks):
         X = as_dense(X, ranks, "another rank has a dense X")
     return Share(X, table.shape[1], names, inputs, feature_names)

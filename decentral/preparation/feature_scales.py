@@ -16,7 +16,7 @@ from decentral.errors import Advisory
 from decentral.experiment.assembly import Data
 from decentral.logs import short_number
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems import Problem, can_free_intercept
+from decentral.problems import Problem, can_free_intercept, sparse_models
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic
 from decentral.problems.softmax import Softmax
 from decentral.state import Array
@@ -89,7 +89,8 @@ def warnings(data: Data | None, problem: Problem, ranks: Ranks) -> list[str]:
 
 
 def _can_precondition(problem: Problem) -> bool:
-    return type(problem) in (Logistic, LeastSquares, Softmax) and problem.nonsmooth_term is None
+    kinds = (Logistic, LeastSquares, Softmax)
+    return type(problem) in (*kinds, *map(sparse_models.KINDS.get, kinds)) and problem.nonsmooth_term is None
 
 
 def _columns(X: Any, ranks: Ranks, is_private: bool) -> Columns:

@@ -36,7 +36,7 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, readin
         problem = ranks.together(lambda: without_data(e, own, graph.n_agents + len(e.gone), source))
     else:
         data = weights.normalized(e, data, own, ranks)
-        data = preconditioning.applied(e, data, own, ranks, reading.coordinates)
+        data = preconditioning.applied(e, data, own, ranks, reading)
         problem = ranks.together(lambda: data.problem(e, own))
     if e.weights_by_samples:
         samples = hood.sum(np.array([float(problem.sizes.sum())]))[0]

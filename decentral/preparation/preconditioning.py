@@ -18,7 +18,9 @@ from decentral.errors import DataError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, has_free_intercept
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems.coordinates import MOST_ROTATED, Coordinates
+from decentral.preparation.reading import Reading
+from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates
+from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates, heaviest
 from decentral.state import Array
 
 log = logs.Logger(__name__)
@@ -38,10 +40,10 @@ class Rows(NamedTuple):
             return int(self.X.shape[0])
         return float(self.weights.sum())
 
-    def blocks(self) -> Iterator[tuple[Array, Array]]:
+    def blocks(self, least_rows: int = 1) -> Iterator[tuple[Array, Array]]:
         """Yield blocks of dense rows, each with the roots of its weights, shape (rows, 1)."""
         first = 0
-        for block in lazy.blocks(lazy.in_blocks(self.X)):
+        for block in lazy.blocks(lazy.in_blocks(self.X), least_rows):
             roots = np.ones((len(block), 1))
             if self.weights is not None:
                 roots = np.sqrt(self.weights[first : first + len(block), None])
@@ -58,29 +60,49 @@ class Rows(NamedTuple):
         squares = sum(np.square(roots * (block - origin - shift)).sum(axis=0) for block, roots in self.blocks())
         return moments | {"mean": origin + shift, "squares": squares}
 
+    def sparse_sums(self) -> agreement.Summary:
+        """Return the weighted sums of the columns of sparse samples, and those of their squares."""
+        weights = self.weights
+        if weights is None:
+            weights = np.ones(self.X.shape[0])
+        return {"rows": self.total_weight, "sums": weights @ self.X, "squares": weights @ self.X.power(2)}
 
-def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, earlier: Coordinates | None) -> Data:
+    def dense_columns(self, columns: Array) -> Rows:
+        """Return some columns of sparse samples as dense rows, of which only a block is made at a time."""
+        chosen = self.X[:, columns]
+        X = lazy.Rows(chosen.shape[0], lambda index: chosen[index].toarray(), lazy.Origin.TEMPORARY)
+        return Rows(X, self.weights)
+
+
+def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Reading) -> Data:
     """Return the data with their `coordinates`, if the configuration asks for any. COLLECTIVE.
 
     Args:
         own: The ids of this rank's agents.
-        earlier: The coordinates of the state that the run continues from. Another processor would find others.
+        reading: It has the coordinates of the state that the run continues from. Another processor would find others.
     """
     if not problems.is_preconditioned(e.problem):
         return data
-    if sparse.is_sparse(data.dataset.X):
-        log.warning("problem.precondition has no effect on sparse samples: data.sparse = false makes them dense")
+    if reading.lacks_coordinates:
+        log.warning(
+            "problem.precondition has no effect on this run, because version 0.15.0 began it on sparse samples: "
+            "--force starts a preconditioned one"
+        )
         return data
     X, _, ptr = ranks.together(lambda: partition(data.dataset, data.owner, own))
     weights = data.weights_of(own)
     rows = {}
     for agent, first, end in zip(own.tolist(), ptr[:-1], ptr[1:], strict=True):
-        rows[agent] = Rows(X[first:end], None)
+        rows[agent] = Rows(sparse.taken(X, slice(first, end)), None)
         if weights is not None:
-            rows[agent] = Rows(X[first:end], weights[first:end])
-    coordinates = _coordinates(e, rows, ranks)
-    if earlier is not None and _fits(earlier, coordinates):
-        coordinates = earlier
+            rows[agent] = rows[agent]._replace(weights=weights[first:end])
+    coordinates: AnyCoordinates
+    if sparse.is_sparse(X):
+        coordinates = _sparse_coordinates(e, rows, ranks)
+    else:
+        coordinates = _coordinates(e, rows, ranks)
+    if reading.coordinates is not None and _fits(reading.coordinates, coordinates):
+        coordinates = reading.coordinates
     return replace(data, coordinates=coordinates)
 
 
@@ -93,15 +115,37 @@ def announce(e: Experiment, data: Data | None) -> None:
         changes = "centered and scaled"
     if data.coordinates.is_rotated:
         changes = f"decorrelated, {changes}"
+    if isinstance(data.coordinates, SparseCoordinates):
+        changes = f"scaled, and the heaviest {len(data.coordinates.heavy)} decorrelated"
     log.info(
         f"problem.precondition: the method sees the features {changes}. Gradient norms and distances, also in a target, "
         "are measured in these coordinates. The loss, the gap and the final models do not depend on them"
     )
 
 
-def _fits(earlier: Coordinates, present: Coordinates) -> bool:
+def _fits(earlier: AnyCoordinates, present: AnyCoordinates) -> bool:
     """Whether the earlier coordinates span all models of the present data, which may have been changed."""
-    return len(earlier.center) == len(present.center) and earlier.directions >= present.directions
+    return earlier.features == present.features and earlier.directions >= present.directions
+
+
+def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> SparseCoordinates:
+    """Like `_coordinates`, for sparse samples. COLLECTIVE."""
+    features = next(iter(rows.values())).X.shape[1]
+    own_sums = {agent: own.sparse_sums() for agent, own in rows.items()}
+    agents = ranks.gather(lambda: {agent: agent for agent in rows})
+    totals = {"rows": 0.0, "sums": np.zeros(features), "squares": np.zeros(features)}
+    for of_agent in InBatches(ranks.gather, own_sums, agents, features):
+        totals = {name: total + of_agent[name] for name, total in totals.items()}
+    mean = np.divide(totals["sums"], totals["rows"])
+    mean_square = np.divide(totals["squares"], totals["rows"])
+    _require_finite(mean_square)
+
+    columns = features - _has_intercept(e)
+    l2 = float(e.problem["l2"])
+    heavy, factor = heaviest(mean[:columns], mean_square[:columns], _largest_curvature(e), l2)
+    heavy = np.append(heavy, np.arange(columns, features))
+    block = _coordinates(e, {agent: own.dense_columns(heavy) for agent, own in rows.items()}, ranks)
+    return SparseCoordinates(features, heavy, block, factor, l2 * factor**2)
 
 
 def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> Coordinates:
@@ -113,28 +157,48 @@ def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> Coord
     )
     mean, size = agreement.scaling(InBatches(ranks.gather, moments, agents, features), "standard")
     assert mean is not None and size is not None
-    shares = (sum(_products(own, mean, size)) / sum(sizes) for own in rows.values())
-    correlation = ranks.sum(np.asarray(sum(np.rint(share / GRID) * GRID for share in shares)))
+    correlation = np.zeros(features)
+    if features - _has_intercept(e) <= MOST_ROTATED:
+        correlation = np.zeros((features, features))
+    for own in rows.values():
+        correlation += np.rint(_products(own, mean, size, correlation.ndim) / sum(sizes) / GRID) * GRID
+    correlation = ranks.sum(correlation)
 
     center = np.zeros(features)
     penalty = np.full(features, float(e.problem["l2"]))
     if has_free_intercept(e):
         center[:-1] = mean[:-1]
         penalty[-1] = 0.0
-    hessian = problems.load(e.problem["name"]).largest_curvature * _second_moments(correlation, size, mean - center)
-    if not np.isfinite(hessian).all():
-        raise DataError("the squares of a feature overflow: divide its column by a large number")
+    hessian = _largest_curvature(e) * _second_moments(correlation, size, mean - center)
+    del correlation
+    _require_finite(hessian)
     return Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty).arrays()))
 
 
-def _products(rows: Rows, mean: Array, size: Array) -> Iterator[Array]:
-    """Yield UᵀU for blocks U of the standardized rows, or its diagonal if they have many features."""
-    for block, roots in rows.blocks():
+def _has_intercept(e: Experiment) -> bool:
+    return bool(e.data.get("intercept"))
+
+
+def _largest_curvature(e: Experiment) -> float:
+    return float(problems.load(e.problem["name"]).largest_curvature)
+
+
+def _require_finite(moments: Array) -> None:
+    if not np.isfinite(moments).all():
+        raise DataError("the squares of a feature overflow: divide its column by a large number")
+
+
+def _products(rows: Rows, mean: Array, size: Array, axes: int) -> Array:
+    """Return UᵀU for the standardized rows U, or with one axis its diagonal. It is added up in blocks of rows."""
+    total = np.zeros((len(mean),) * axes)
+    if axes == 1:
+        for block, roots in rows.blocks():
+            total += np.square(roots * (block - mean) / size).sum(axis=0)
+        return total
+    for block, roots in rows.blocks(LEAST_BLOCK):
         standardized = roots * (block - mean) / size
-        if block.shape[1] > MOST_ROTATED:
-            yield np.square(standardized).sum(axis=0)
-        else:
-            yield standardized.T @ standardized
+        total += standardized.T @ standardized
+    return total
 
 
 def _second_moments(correlation: Array, size: Array, offset: Array) -> Array:

@@ -196,7 +196,8 @@ def load_problem(
         e = stored.with_order(e)
     # A run that another version began may have other rows or another graph than new runs of the same setting.
     cache = Cache()
-    if losses is None and not reading.first_reader and stored is None and reading.coordinates is None:
+    keeps_coordinates = reading.coordinates is not None or reading.lacks_coordinates
+    if losses is None and not reading.first_reader and stored is None and not keeps_coordinates:
         cache = cache_for(e, ranks)
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
     workers = 0

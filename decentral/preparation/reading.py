@@ -8,9 +8,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from decentral import logs
+from decentral import logs, problems
 from decentral.experiment import Experiment
-from decentral.problems.coordinates import Coordinates
+from decentral.problems.sparse_coordinates import AnyCoordinates, restored
 from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
@@ -25,12 +25,14 @@ class Reading:
         reader: The value of data.reader, if it is not that of the configuration.
         graph_folder: The folder whose run.json describes the graph of a graph file.
         coordinates: With problem.precondition, those of the state that the run continues from.
+        lacks_coordinates: Whether that state has none in spite of the key. Version 0.15.0 left sparse samples as they were.
     """
 
     first_reader: bool = False
     reader: str | None = None
     graph_folder: Path | None = None
-    coordinates: Coordinates | None = None
+    coordinates: AnyCoordinates | None = None
+    lacks_coordinates: bool = False
 
     @classmethod
     def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
@@ -44,8 +46,9 @@ class Reading:
             graph_folder = checkpoint.folder
         coordinates = None
         if checkpoint.coordinates:
-            coordinates = Coordinates(**checkpoint.coordinates)
-        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates)
+            coordinates = restored(checkpoint.coordinates)
+        lacks_coordinates = coordinates is None and problems.is_preconditioned(e.problem)
+        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates, lacks_coordinates)
 
     def applied(self, e: Experiment) -> Experiment:
         """Return the experiment with this `reader`, and tell the user of any older reading."""

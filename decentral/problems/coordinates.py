@@ -22,8 +22,10 @@ import numpy as np
 
 from decentral.state import Array
 
-MOST_ROTATED = 512
-"""More features are only centered and scaled, because a rotation costs their square in bytes and for each sample."""
+MOST_ROTATED = 2048
+"""More columns, besides the intercept, are only centered and scaled. A rotation costs their square for each sample."""
+LEAST_BLOCK = 256
+"""A product with a matrix of that size is slow on fewer rows."""
 FLAT = 1e-12
 """An eigenvalue of the standardized H below this is a rounding error: the columns are collinear in its direction."""
 
@@ -53,15 +55,22 @@ class Coordinates:
             size = np.sqrt(hessian + penalty)
             basis = np.divide(1.0, size, out=np.zeros_like(size), where=size > 0)
             return cls(center, basis, size, np.where(size > 0, penalty * basis**2, 1.0))
-        whitening, inverse = _whitening(hessian + np.diag(penalty))
-        l2, rotation = np.linalg.eigh(whitening.T * penalty @ whitening)
+        basis, inverse = _whitening(hessian, penalty)
+        l2, rotation = np.linalg.eigh(basis.T * penalty @ basis)
         flat = len(center) - len(l2)
+        basis = basis @ rotation
+        inverse = rotation.T @ inverse
+        del rotation
         return cls(
             center=center,
-            basis=np.pad(whitening @ rotation, ((0, 0), (0, flat))),
-            inverse=np.pad(rotation.T @ inverse, ((0, flat), (0, 0))),
+            basis=np.pad(basis, ((0, 0), (0, flat))),
+            inverse=np.pad(inverse, ((0, flat), (0, 0))),
             l2=np.append(l2.clip(min=0.0), np.ones(flat)),  # The penalty keeps an unused coordinate at zero.
         )
+
+    @property
+    def features(self) -> int:
+        return len(self.center)
 
     @property
     def is_rotated(self) -> bool:
@@ -91,6 +100,10 @@ class Coordinates:
         weights[:, -1] -= weights @ self.center
         return weights.reshape(models.shape).astype(models.dtype, copy=False)
 
+    def original_gradients(self, gradients: Array) -> Array:
+        """Convert gradients (K, d) to those in the weights w of the centered samples."""
+        return _times(gradients.reshape(-1, self.features), self.inverse).reshape(gradients.shape)
+
     def from_original(self, models: Array) -> Array:
         """Return models (K, d) with the weights w in the new coordinates, in float64."""
         weights = models.reshape(-1, len(self.center)).astype(np.float64)
@@ -105,14 +118,15 @@ def _times(rows: Array, matrix: Array) -> Array:
     return rows @ matrix
 
 
-def _whitening(hessian: Array) -> tuple[Array, Array]:
+def _whitening(hessian: Array, penalty: Array) -> tuple[Array, Array]:
     """Return W (p, r) with WᵀHW = I, where r is the rank of H, and its left inverse (r, p).
 
-    H is standardized first. Otherwise a column in millions would leave no correct digit in the small eigenvalues.
+    H is the sum of `hessian` and the diagonal `penalty`. It is standardized first. Otherwise
+    a column in millions would leave no correct digit in the small eigenvalues.
     """
-    size = np.sqrt(np.diag(hessian))
+    size = np.sqrt(np.diag(hessian) + penalty)
     size[size == 0] = 1.0
-    values, vectors = np.linalg.eigh(hessian / np.outer(size, size))
+    values, vectors = np.linalg.eigh((hessian + np.diag(penalty)) / np.outer(size, size))
     is_flat = values < FLAT
     lengths = np.sqrt(values[~is_flat])
     whitening = vectors[:, ~is_flat] / lengths / size[:, None]

@@ -11,7 +11,7 @@ from decentral.errors import ConfigError
 from decentral.kernels.csr import canonical, is_sparse
 from decentral.problems.base import rows_of, sizes_of, weighted
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic, NonconvexLogistic
-from decentral.problems.penalty import convexity_of_ridge, penalized
+from decentral.problems.penalty import convexity_of_ridge, ridge_gradient
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_rows import SparseRows
 from decentral.state import Agents, Array
@@ -120,7 +120,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
     def hessian_operator(self, point: Array) -> Callable[[Array], Array]:
         """Return the function v ↦ Σ_i ∇²f_i(point) v, with the l2 regularizer."""
         weights = self._weights() * self.curvature(self.X @ point, self.y)
-        return lambda v: self.X.T @ (weights * (self.X @ v)) + self.n * self.l2 * penalized(self, v)
+        return lambda v: self.X.T @ (weights * (self.X @ v)) + self.n * ridge_gradient(self, v)
 
     def hessian(self, point: Array) -> Array:
         weights = self._weights() * self.curvature(self.X @ point, self.y)
@@ -183,7 +183,7 @@ class SparseSoftmax(SparseGradients, Softmax):  # type: ignore[misc]
         def times(v: Array) -> Array:
             t = self.X @ self._matrix(v).T
             t -= (probabilities * t).sum(axis=1, keepdims=True)
-            return np.asarray(self.X.T @ (shares * t)).T.ravel() + self.n * self.l2 * penalized(self, v)
+            return np.asarray(self.X.T @ (shares * t)).T.ravel() + self.n * ridge_gradient(self, v)
 
         return times
 

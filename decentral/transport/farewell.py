@@ -34,8 +34,14 @@ def end_receives() -> None:
 
 
 def finish_later(request: MPI.Request) -> None:
-    """Leave an active receive to `end_receives`, and forget those that have completed."""
-    _awaited[:] = [one for one in (*_awaited, request) if not one.Test()]
+    """Leave an active receive to `end_receives`."""
+    _awaited.append(request)
+    release_completed()
+
+
+def release_completed() -> None:
+    """Forget the receives that have completed. Until then, MPI keeps their communicators."""
+    _awaited[:] = [request for request in _awaited if not request.Test()]
 
 
 def lasting_buffer(count: int) -> Array:

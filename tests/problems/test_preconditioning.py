@@ -1,18 +1,19 @@
 """problem.precondition solves the user's objective on a table in its own units. scikit-learn and NumPy are the oracle."""
 
 import dataclasses
+import tracemalloc
 import warnings
 
 import numpy as np
 import pandas as pd
 import pytest
-from scipy import sparse
 from sklearn.linear_model import LogisticRegression, Ridge
 from sklearn.metrics import log_loss
 
 import decentral
 from decentral import algorithms, kernels
-from decentral.errors import ConfigError, RunWarning
+from decentral.errors import ConfigError
+from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import preconditioning
 from decentral.problems.coordinates import Coordinates
 
@@ -196,10 +197,25 @@ def test_the_warning_about_scales_names_the_key(tmp_path):
     assert any("badly scaled" in text and "problem.precondition = true" in text for text in said)
 
 
-def test_sparse_samples_stay_as_they_are(tmp_path):
-    with pytest.warns(RunWarning, match="no effect on sparse samples"):
-        outcome = fit(tmp_path, data={"X": sparse.csr_array(WARD), "sparse": True})
-    assert_same_coefficients(decentral.coefficients(outcome).coef, peer("logistic", WARD).coef_, WARD)
+@pytest.mark.parametrize(("columns", "is_rotated"), [(7, True), (8, False)])
+def test_the_intercept_does_not_count_among_the_rotated_columns(tmp_path, monkeypatch, columns, is_rotated):
+    monkeypatch.setattr(preconditioning, "MOST_ROTATED", 7)
+    experiment = job(tmp_path, data={"X": np.column_stack((X, SCORE))[:, :columns]})
+    assert decentral.setup(experiment, formulas=True).coordinates.is_rotated == is_rotated
+
+
+def test_the_moments_of_many_blocks_take_a_few_matrices_of_memory(tmp_path):
+    columns = 600
+    features = RANDOM.normal(size=(4000, columns)) + RANDOM.normal(size=(4000, 1))
+    rows = {0: preconditioning.Rows(features, None)}
+    experiment = job(tmp_path, "least-squares", data={"intercept": False})
+    tracemalloc.start()
+    found = preconditioning._coordinates(experiment, rows, Ranks())
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    hessian = features.T @ features / len(features) + L2 * np.eye(columns)
+    assert np.allclose(found.basis.T @ hessian @ found.basis, np.eye(columns))
+    assert peak < 7 * hessian.nbytes
 
 
 @pytest.mark.parametrize(

@@ -40,8 +40,10 @@ def refused(words, call):
 
 GROUPS = """
 import decentral.runner.resuming.resume
+from decentral.transport import farewell
 
 def resources():
+    farewell.release_completed()
     probes = [MPI.COMM_SELF.Dup() for _ in range(8)]
     handles = sorted(probe.py2f() for probe in probes)
     for probe in probes:
