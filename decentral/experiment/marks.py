@@ -39,21 +39,23 @@ def origin_of(component: Any) -> str:
     return getattr(component, "origin", "") if built_in else ""
 
 
-def described(method: Any, topology: str = "") -> dict[str, str]:
-    """The `KEYS` of a method. One with the attribute `published_on` is a variant on any other `topology`."""
+def described(method: Any, topology: str = "") -> dict[str, Any]:
+    """The `KEYS` and the form of a method. One with the attribute `published_on` is a variant on any other `topology`."""
     origin, compressor = origin_of(method), compressor_of(method)
     elsewhere = f"on {topology}" if topology and method.published_on not in ("", topology) else ""
     return RunRecord(
         origin=origin,
         variant=", ".join(filter(None, [method.departure, elsewhere])) if origin else "",
         compressor_reading=compressor.name if origin_of(compressor) == "reading" else "",
+        parameters={"form": getattr(method, "form", "A")},
     ).content
 
 
 def of_record(record: RunRecord) -> dict[str, Any]:
-    """The `KEYS` of a run."""
+    """The `KEYS` and the form of a run."""
     values = (record.origin, record.variant, record.compressor_reading, record.retransmits)
-    return {key: value or "" for key, value in zip(KEYS, values, strict=True)}
+    form = {"form": record.parameters.get("form", "A")}
+    return {key: value or "" for key, value in zip(KEYS, values, strict=True)} | {"parameters": form}
 
 
 def default_variant(name: str) -> str:
@@ -88,7 +90,7 @@ def mark(descriptions: Iterable[Mapping[str, Any]]) -> str:
     variants = [record.variant for record in records]
     # Another form of LT-ADMM-CC is a variant whatever the paper says.
     parts = []
-    if "reading" in origins and not all(text.startswith("form ") for text in variants):
+    if "reading" in origins and any(record.parameters.get("form", "A") in ("A", "auto") for record in records):
         parts.append(RECONSTRUCTED)
     if any(variants):
         parts.append(f"{VARIANT}: {_merged(variants)}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
@@ -194,12 +195,13 @@ def _graph(path: str, description: Description) -> Graph:
     try:
         graph = topologies.from_file.read_network(path, measured, MOST_NODES, description.params)
     except GraphError as error:
-        message = str(error)
-        if "graph.params" in message:
-            message += ". In a network, such a parameter follows the path, as in sites.csv,header=true"
-        if "matrix" in message and entries not in measured:
-            message += f". {as_matrix}"
-        raise GraphError(message) from None
+        if entries not in measured and _is_matrix(path, description):
+            raise GraphError(f"{error}. {as_matrix}") from None
+        if Path(path).is_file():
+            raise GraphError(
+                f"{error}. In a network, graph.params follow the path, as in sites.csv,header=true"
+            ) from None
+        raise
 
     what = f'network "{description.text}"'
     if graph.changes is not None:
@@ -218,6 +220,15 @@ def _graph(path: str, description: Description) -> Graph:
     if graph.note and not graph.ignores_weights:
         log.warning(graph.note)
     return graph
+
+
+def _is_matrix(path: str, description: Description) -> bool:
+    """Whether the file can be read as a matrix of measurements."""
+    try:
+        graph = topologies.from_file.read_network(path, (topologies.ENTRIES,), MOST_NODES, description.params)
+    except GraphError:
+        return False
+    return topologies.ENTRIES in attributes.links_of(graph).attributes
 
 
 def _links_of_bandwidths(graph: Graph, path: str, description: Description) -> ListedLinks:

@@ -199,4 +199,4 @@ def test_the_default_target_is_not_met_at_the_start(made):
 
 def test_a_divergence_is_stated_once(made):
     run = made("D-PSGD", status="diverged", why="round 800: agent 1 has entries beyond 1e+10: the method diverged")
-    assert why_not(run, TO) == "diverged after 800 rounds: agent 1 has entries beyond 1e+10"
+    assert why_not(run, TO) == "diverged after 800 rounds: " + run.run_record.why

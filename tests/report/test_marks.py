@@ -129,8 +129,10 @@ def test_a_users_class_has_no_mark_and_its_file_is_not_loaded_to_find_one(tmp_pa
 )
 def test_seeds_with_other_numbers_are_one_group(runs, variants, mark):
     run = runs[3]
+    form = "E" if variants[0] else "A"
+    record = run.record | {"parameters": run.record["parameters"] | {"form": form}}
     seeds = [
-        replace(run, config=run.config.replace("seed = 0", f"seed = {k}", 1), record=run.record | {"variant": variant})
+        replace(run, config=run.config.replace("seed = 0", f"seed = {k}", 1), record=record | {"variant": variant})
         for k, variant in enumerate(variants)
     ]
     assert [group.mark for group in groups(seeds)] == [mark]

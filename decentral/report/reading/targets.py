@@ -357,9 +357,7 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
     rounds = counted(count, "round")
     match run.status:
         case "diverged" | "failed":
-            why = run.run_record.why or best
-            why = why.removeprefix(f"round {run.rounds}: ").removesuffix(": the method diverged")
-            return f"{run.status} after {rounds}: {why}"
+            return f"{run.status} after {rounds}: {run.run_record.why or best}"
         case "running":
             return f"still running, {rounds} so far: {best}"
         case "interrupted":

@@ -136,7 +136,7 @@ def _with_bounds(row: Row, cell: Cell, budget: Budget, metric: str) -> Cell:
     if row.refused:
         return cell
     if cell.value is not None:
-        value = row.group.middle.sign(metric) * float(cell.text.replace(",", ""))
+        value = row.group.middle.sign(metric) * _rounded(cell.value)
         return replace(cell, bounds=Bounds(value, value))
     if any(run.status == "diverged" and budget.row_of(run) is None for run in row.group.runs):
         return replace(cell, bounds=Bounds(math.inf, math.inf))
@@ -170,10 +170,25 @@ def _metric_cell(row: Row, spread: Spread) -> Cell:
     return Cell(median, _metric_text(median), f"{low_text}{separator}{high_text}")
 
 
+def _is_plain(value: float) -> bool:
+    """Whether a value is shown without an exponent."""
+    return value == 0 or 1e-3 <= abs(value) < 1e6
+
+
 def _metric_text(value: float) -> str:
-    if value == 0 or 1e-3 <= abs(value) < 1e6:
+    if _is_plain(value):
         return number(value)
     return f"{value:.2e}"
+
+
+def _rounded(value: float) -> float:
+    """Round a value to the digits that `_metric_text` shows."""
+    if value == 0 or not math.isfinite(value):
+        return value
+    exponent = math.floor(math.log10(abs(value)))
+    if _is_plain(value):
+        return round(value, max(0, 3 - exponent))
+    return round(value, 2 - exponent)
 
 
 def _stopped_at_target(run: Run, budget: Budget) -> bool:
