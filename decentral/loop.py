@@ -107,6 +107,11 @@ class Setup:
             self.method = with_defaults(replace(method, **open_choices(method)).tuned(self.facts))
             self.warnings = list(self.method.check(self.facts))
 
+    def adopt(self, choice: Choice) -> None:
+        """Take the record of how the method got its values, with its warnings."""
+        self.choice = choice
+        self.warnings = choice.warnings
+
     def close(self) -> None:
         """Release the communication resources, and a task's workers. Collective: all ranks must call it."""
         self.hood.close()

@@ -178,11 +178,41 @@ class Algorithm(Protocol):
         """Return warnings, like `check`, that need the whole `mixing` matrix. By default there are none."""
         return []
 
+    def ceilings(self, facts: Facts) -> dict[str, float]:
+        """Return upper limits of keys, such as ``{"step_size": 0.5 / facts.L}``. No automatic value exceeds them."""
+        return {}
+
+    def dual_speed(self) -> float:
+        """Return how fast the dual variable moves for its ``dual_step``, relative to its speed without compression."""
+        return 1.0
+
+    def needs_slow_reference(self, facts: Facts) -> bool:
+        """Return whether a large ``reference_step`` causes an instability too slow for trials. Restarts then lower it first."""
+        return False
+
+    def check_chosen_values(self, chosen: Any, facts: Facts) -> list[str]:
+        """Return warnings, like `check`, on what "auto" has made of this method. `chosen` is the result of `tuned`."""
+        return []
+
+    def unused_keys(self) -> list[str]:
+        """Return the keys that have no effect with the values of the others. A run does not show them."""
+        return []
+
+    def for_failing_edges(self, where: str, remedy: str, published: bool) -> Algorithm:
+        """Return the form of the method to run if messages are lost or the graph changes, or raise ConfigError.
+
+        Args:
+            where: The circumstances for a message, such as "on an unreliable network".
+            remedy: Another way out for the end of a message, or "".
+            published: Whether the run has ``published = true``.
+        """
+        return self
+
     def dual_step_excess(self, facts: Facts) -> float | None:
         """Return ``dual_step`` divided by the largest that the search should try with these `facts`, or None for no limit."""
         return None
 
-    def over_relaxation(self, facts: Facts, rate: float) -> dict[str, float]:
+    def over_relaxed_values(self, facts: Facts, rate: float) -> dict[str, float]:
         """Return values for keys on "auto" that save rounds with local steps and nearly exact messages.
 
         Only a run with ``rounds = "auto"`` asks for them. By default, an open ``relaxation`` gets 0.75.
@@ -195,7 +225,7 @@ class Algorithm(Protocol):
             return {"relaxation": OVER_RELAXATION}
         return {}
 
-    def fallback(self, facts: Facts) -> Fallback | None:
+    def restart_fallback(self, facts: Facts) -> Fallback | None:
         """Return other values for keys on "auto" that one restart of an unstable run tries, or None. `facts` are as in `tuned`."""
         return None
 
@@ -256,7 +286,10 @@ class Algorithm(Protocol):
         """
 
 
-OPTIONAL = ("optimizer_rule", "rescale", "check_mixing", "dual_step_excess", "over_relaxation", "fallback")
+OPTIONAL = (
+    "optimizer_rule", "rescale", "check_mixing", "ceilings", "dual_step_excess", "dual_speed", "needs_slow_reference",
+    "over_relaxed_values", "restart_fallback", "check_chosen_values", "unused_keys", "for_failing_edges",
+)  # fmt: skip
 """The methods of `Algorithm` that any class gets, like its attributes."""
 
 

@@ -179,7 +179,7 @@ class LeadFamily(Algorithm):
         """Return whether the formulas for a biased sparsifier apply. They were derived for the published dual update."""
         return self.has_published_dual_update and late_share(self.compressor, facts) is not None
 
-    def over_relaxation(self: Any, facts: Facts, rate: float) -> dict[str, float]:
+    def over_relaxed_values(self: Any, facts: Facts, rate: float) -> dict[str, float]:
         if self.has_published_dual_update and is_auto(self, "mixing_step"):
             return {"mixing_step": USUAL_MIXING / facts.beta_w}
         return {}

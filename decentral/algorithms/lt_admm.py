@@ -250,7 +250,7 @@ class LTADMM(Algorithm):
         """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
         return coupling(self, facts) / relaxation_limit(self, facts)
 
-    def over_relaxation(self, facts: Facts, rate: float) -> dict[str, float]:
+    def over_relaxed_values(self, facts: Facts, rate: float) -> dict[str, float]:
         return over_relaxation(self, facts, rate)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:

@@ -34,7 +34,7 @@ unreliable networks and time-varying graphs:
     C(z_ij − 2ρ x_i − s_ij) -> j ;  z_ij ← (1 − α) z_ij − α m̂_ji
 
 Form E is our variant, and the default. It halves the bytes by sending only q^x. Both ends of an edge then compute the
-following update for both directions, which "auto" often over-relaxes to an α near 1:
+following update for both directions, which "auto" often over-relaxes to an α above 1/2:
 
     z_ij ← (1 − α) z_ij − α z_ji + 2αρ x̂_j
 
@@ -65,9 +65,10 @@ Args:
     step_size: The step size γ of the gradient, which must be positive.
     dual_step: The step size β of the correction, which must be positive.
     penalty: The ADMM penalty ρ, which must be positive.
-    reference_step: The step size η_x of the references of x, in (0, 1]. The formula for "auto" is 1/(1 + ω).
+    reference_step: The step size η_x of the references of x, in (0, 1]. The formula for "auto" is 1 up to
+        ω = 0.1, as with 8 bits, and 1/(1 + ω) beyond.
     form: The form, from "A" to "E".
-    relaxation: The relaxation α of forms C, D and E, in (0, 1].
+    relaxation: The relaxation α of forms C, D and E, which must be positive. Values above 1 lie outside the theory.
     compressor: The compressor C, which should be unbiased.
     edge_reference: The step size η_s of form A, which is 1 with "full" and η_x with "damped". Forms B to D always use η_x.
     edge_update: The update of form A or E, which is "zero-sum", "plain", or in form E "slow-dual". The default "auto"
@@ -114,40 +115,35 @@ References:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any, ClassVar, Literal
+from dataclasses import dataclass, replace
+from typing import Any, ClassVar
 
+from decentral import logs
 from decentral.algorithms import lt_admm_cc_values as values
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Fallback, Number, departures
+from decentral.algorithms.base import LOCAL_STEPS, PLAIN, Fallback, departures
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm import (
-    coupling,
-    edge_correction,
-    local_training,
-    over_relaxation,
-    relaxation_limit,
-    rescale_edges,
+from decentral.algorithms.lt_admm import coupling, edge_correction, local_training, over_relaxation, relaxation_limit
+from decentral.algorithms.lt_admm_cc_edges import (
+    EdgeForm,
+    Keys,
+    State,
+    add_to_edges,
+    has_last_term,
+    take_estimate,
+    update_edges,
 )
-from decentral.algorithms.lt_admm_cc_edges import State, add_to_edges, has_last_term, take_estimate, update_edges
 from decentral.algorithms.lt_admm_cc_variants import FormB, FormC, FormD, FormE, SlowDual, Sums
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
+log = logs.Logger(__name__)
 
-@dataclass(frozen=True)
-class FormA:
+
+class FormA(EdgeForm):
     """The recursion (1) to (6), with the parameters of `method`."""
-
-    method: LTADMMCC
-
-    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        rho = self.method.penalty
-        u = hood.starting_points(x)
-        z = hood.spread(rho * x)
-        return State(x, z, u, s=z.copy(), r=hood.heads(rho * u), xh=None, memory=oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
         method = self.method
@@ -176,17 +172,7 @@ class FormA:
 
 
 @dataclass(frozen=True)
-class LTADMMCC(Algorithm):
-    local_steps: Count = 5
-    step_size: Number = AUTO
-    dual_step: Number = AUTO
-    penalty: float = 1.0
-    reference_step: Number = AUTO
-    form: Literal["A", "B", "C", "D", "E", "auto"] = "E"
-    relaxation: Number = AUTO
-    compressor: Codec = PLAIN
-    edge_reference: Literal["full", "damped"] = "full"
-    edge_update: Literal["zero-sum", "plain", "slow-dual", "auto"] = "auto"
+class LTADMMCC(Keys):
     name: ClassVar[str] = "lt-admm-cc"
     label: ClassVar[str] = "LT-ADMM-CC"
     origin: ClassVar[str] = "reading"
@@ -234,7 +220,6 @@ class LTADMMCC(Algorithm):
         return ", ".join(filter(None, (form, relaxation)))
 
     def ceilings(self, facts: Facts) -> dict[str, float]:
-        """Return the upper limits of keys on "auto"."""
         return values.ceilings(self, facts)
 
     def tuned(self, facts: Facts) -> LTADMMCC:
@@ -247,54 +232,62 @@ class LTADMMCC(Algorithm):
         """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
         return coupling(self, facts) / relaxation_limit(self, facts)
 
-    def over_relaxation(self, facts: Facts, rate: float) -> dict[str, float]:
+    def over_relaxed_values(self, facts: Facts, rate: float) -> dict[str, float]:
         return over_relaxation(self, facts, rate)
 
-    def fallback(self, facts: Facts) -> Fallback | None:
+    def restart_fallback(self, facts: Facts) -> Fallback | None:
         return values.fallback(self, facts)
+
+    def dual_speed(self) -> float:
+        if self.edge_update == "slow-dual":
+            return 2 * self.relaxation
+        return 1.0
+
+    def check_chosen_values(self, chosen: LTADMMCC, facts: Facts) -> list[str]:
+        return values.warn_of_plain_update(self, chosen, facts)
+
+    def unused_keys(self) -> list[str]:
+        if self.form == "auto":
+            return []
+        is_used = {
+            "relaxation": self.relaxed,
+            "edge_reference": self.form == "A",
+            "edge_update": self.form in ("A", "E"),
+        }
+        return [key for key in is_used if not is_used[key]]
+
+    def for_failing_edges(self, where: str, remedy: str, published: bool) -> LTADMMCC:
+        """Form D replaces the default forms. A subclass with its own name is another method, and stays as it is."""
+        if self.name != LTADMMCC.name or self.form == "D":
+            return self
+        if self.form not in ("auto", "E") and not (self.form == "A" and published):
+            raise ConfigError(
+                f'algorithm.form = "{self.form}" keeps one reference of x for all neighbors, and {where} they do not all '
+                f'get each message: give form = "D", or leave it out{remedy}'
+            )
+        log.info(f"{where} {self.label} takes form D, which has one message and one reference for each arc")
+        return replace(self, form="D")
+
+    @property
+    def _recursion(self) -> EdgeForm | FormE:
+        """The code of the form. Memory estimates count the form "auto" like the largest."""
+        if self.edge_update == "slow-dual":
+            return SlowDual(self)
+        return RECURSIONS.get(self.form, FormA)(self)
 
     @property
     def state(self) -> type:  # type: ignore[override]
-        return Sums if self.form == "E" else State
+        return self._recursion.state
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State | Sums:
-        if self.form == "E":
-            return FormE(values.with_chosen_update(self, hood, x.shape[1])).init(x, hood, oracle)
-        s = FormA(self).init(x, hood, oracle)
-        if self.form == "B":
-            FormB(self).adapt_start(s)
-        if self.form == "D":
-            FormD(self).adapt_start(s)
-        return s
+        return values.with_chosen_update(self, hood, x.shape[1])._recursion.init(x, hood, oracle)
 
     def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
-        recursion = RECURSIONS[self.form]
-        if self.edge_update == "slow-dual":
-            recursion = SlowDual
-        recursion(values.with_chosen_update(self, hood, s.x.shape[1])).round(s, k, hood, oracle)
+        values.with_chosen_update(self, hood, s.x.shape[1])._recursion.round(s, k, hood, oracle)
         return s  # type: ignore[no-any-return]
 
     def rescale(self, s: Any, ratio: float, hood: Neighborhood) -> None:
-        if self.form == "E":
-            s.dual *= ratio
-            return
-        rescale_edges(s, self.penalty, ratio, hood)
-        # The difference of an edge's two references scales too. Both ends hold both, so the replicas stay exact.
-        change = (ratio - 1) / 2 * (s.s - s.r)
-        s.s += change
-        s.r -= change
+        self._recursion.rescale(s, ratio, hood)
 
 
-RECURSIONS: dict[str, Any] = {"A": FormA, "B": FormB, "C": FormC, "D": FormD, "E": FormE}
-
-
-def unused_keys(method: Any) -> list[str]:
-    """Return the keys that only other forms of LT-ADMM-CC use. For another method, there are none."""
-    if not isinstance(method, LTADMMCC) or method.form == "auto":
-        return []
-    is_used = {
-        "relaxation": method.relaxed,
-        "edge_reference": method.form == "A",
-        "edge_update": method.form in ("A", "E"),
-    }
-    return [key for key in is_used if not is_used[key]]
+RECURSIONS: dict[str, type[EdgeForm | FormE]] = {"A": FormA, "B": FormB, "C": FormC, "D": FormD, "E": FormE}

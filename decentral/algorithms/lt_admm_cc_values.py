@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from math import nan, sqrt
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 from decentral.algorithms import stability
 from decentral.algorithms.base import PLAIN, Fallback, auto, is_auto
@@ -12,9 +12,16 @@ from decentral.algorithms.checks import warn_unbiased
 from decentral.algorithms.compression_error import contraction, lag, variance
 from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.lt_admm import USUAL_C, check_c, coupling, tune
-from decentral.algorithms.lt_admm_cc_edges import ZERO_SUM_RELAXATION, allows_last_term, has_last_term, is_too_relaxed
+from decentral.algorithms.lt_admm_cc_edges import (
+    ZERO_SUM_RELAXATION,
+    Keys,
+    allows_last_term,
+    has_last_term,
+    is_too_relaxed,
+)
 from decentral.neighborhood import Neighborhood
 
+Method = TypeVar("Method", bound=Keys)
 VARIANCE_LIMITS = {"A": 4 / 3, "B": 1.0}
 """From this relative variance ω on, the noise in the edge variables of a form can grow with every dual step."""
 SLOW_DUAL_VARIANCE = 2.0
@@ -34,7 +41,7 @@ class SlowValues(NamedTuple):
     coupling: float
 
 
-def formulas(method: Any, facts: Facts) -> Any:
+def formulas(method: Method, facts: Facts) -> Method:
     """Return the method with values in place of "auto"."""
     method = replace(method, edge_update=chosen_update(method, facts))  # type: ignore[arg-type]
     if method.edge_update == "slow-dual" and method.compressor != PLAIN:
@@ -52,7 +59,7 @@ def formulas(method: Any, facts: Facts) -> Any:
     return replace(method, **tune(method, facts, c))
 
 
-def chosen_update(method: Any, facts: Facts) -> str:
+def chosen_update(method: Keys, facts: Facts) -> str:
     """Return the named edge update, or else one whose corrections sum to zero if it is stable with the given values."""
     if method.edge_update != "auto":
         return method.edge_update
@@ -65,14 +72,14 @@ def chosen_update(method: Any, facts: Facts) -> str:
     return "plain"
 
 
-def fallback(method: Any, facts: Facts) -> Fallback | None:
+def fallback(method: Keys, facts: Facts) -> Fallback | None:
     """The plain update tolerates larger step sizes, but differs from the others only if the messages are compressed."""
     if method.edge_update != "auto" or method.form not in ("A", "E") or method.compressor.omega(facts.d) == 0:
         return None
     return Fallback({"edge_update": "plain"}, f'With edge_update = "plain", the {MOVES_MEAN}')
 
 
-def with_chosen_update(method: Any, hood: Neighborhood, d: int) -> Any:
+def with_chosen_update(method: Method, hood: Neighborhood, d: int) -> Method:
     """Replace the edge update "auto" for a program that gives all step sizes, and calls `round` without `tuned`."""
     if method.edge_update != "auto" or not allows_last_term(method, d):
         return method
@@ -80,7 +87,7 @@ def with_chosen_update(method: Any, hood: Neighborhood, d: int) -> Any:
     return replace(method, edge_update=chosen_update(method, facts))  # type: ignore[arg-type]
 
 
-def ceilings(method: Any, facts: Facts) -> dict[str, float]:
+def ceilings(method: Keys, facts: Facts) -> dict[str, float]:
     """Return the upper limits of keys on "auto", so that a search keeps the edge update stable."""
     if method.form != "E" or not is_auto(method, "relaxation"):
         return {}
@@ -92,14 +99,7 @@ def ceilings(method: Any, facts: Facts) -> dict[str, float]:
     return {}
 
 
-def dual_speed(method: Any) -> float:
-    """Return how fast the dual variable moves for its `dual_step`, compared with that of LT-ADMM."""
-    if method.edge_update == "slow-dual":
-        return 2 * method.relaxation
-    return 1.0
-
-
-def _suits_slow_dual(method: Any, facts: Facts) -> bool:
+def _suits_slow_dual(method: Keys, facts: Facts) -> bool:
     """Return whether the formulas of the slow dual update apply. They were fitted on convex problems."""
     if method.form != "E" or not facts.convex or not is_auto(method, "dual_step"):
         return False
@@ -112,7 +112,7 @@ def _suits_slow_dual(method: Any, facts: Facts) -> bool:
     return has_its_reference and auto(method.relaxation, slow.relaxation) <= slow.relaxation
 
 
-def _slow_values(method: Any, facts: Facts) -> SlowValues:
+def _slow_values(method: Keys, facts: Facts) -> SlowValues:
     """A compressor that conveys the share δ of a vector delays a change by 1/δ rounds, so both gains fall with δ."""
     omega = method.compressor.omega(facts.d)
     if omega is not None:
@@ -122,7 +122,7 @@ def _slow_values(method: Any, facts: Facts) -> SlowValues:
     return SlowValues(reference_step=1.0, relaxation=min(0.25, 1.5 * delta**1.5), coupling=min(0.5, 3 * delta))
 
 
-def _zero_sum_is_stable(method: Any, facts: Facts) -> bool:
+def _zero_sum_is_stable(method: Keys, facts: Facts) -> bool:
     """Return whether the zero-sum update is stable with the given dual step, or with some dual step if none is given."""
     if is_too_relaxed(method):
         return False
@@ -142,7 +142,7 @@ def _zero_sum_is_stable(method: Any, facts: Facts) -> bool:
     return omega * stability.gain_of_form_a(c, eta, degree_share) < 1
 
 
-def _with_reference_and_relaxation(method: Any, facts: Facts) -> Any:
+def _with_reference_and_relaxation(method: Method, facts: Facts) -> Method:
     omega = variance(method.compressor, facts)
     alpha = 0.5
     if omega:
@@ -154,7 +154,7 @@ def _with_reference_and_relaxation(method: Any, facts: Facts) -> Any:
     return replace(method, reference_step=auto(method.reference_step, eta), relaxation=auto(method.relaxation, alpha))
 
 
-def _coupling(method: Any, omega: float, facts: Facts) -> float:
+def _coupling(method: Keys, omega: float, facts: Facts) -> float:
     """Return the default of c = τ β ρ l_u/2, for a compressor with the relative variance ω."""
     cautious = _cautious_coupling(omega)
     eta, alpha = method.reference_step, method.relaxation
@@ -187,7 +187,7 @@ def _degree_share(facts: Facts) -> float:
     return (facts.degree_per_mass or facts.degree_max) / facts.l_u
 
 
-def warnings(method: Any, facts: Facts) -> list[str]:
+def warnings(method: Keys, facts: Facts) -> list[str]:
     """Return the warnings of `LTADMMCC.check`."""
     found = check_c(method, facts) + _warn_biased(method, facts)
     label, form = method.label, method.form
@@ -209,7 +209,7 @@ def warnings(method: Any, facts: Facts) -> list[str]:
     return found
 
 
-def warn_of_plain_update(configured: Any, method: Any, facts: Facts) -> list[str]:
+def warn_of_plain_update(configured: Keys, method: Keys, facts: Facts) -> list[str]:
     """Return a warning if "auto" has left an unbiased compressor with the plain update. `method` has the chosen values."""
     if configured.edge_update != "auto" or method.edge_update != "plain" or not allows_last_term(method, facts.d):
         return []
@@ -228,7 +228,7 @@ def warn_of_plain_update(configured: Any, method: Any, facts: Facts) -> list[str
     ]
 
 
-def _warn_too_relaxed(method: Any) -> list[str]:
+def _warn_too_relaxed(method: Keys) -> list[str]:
     if not is_too_relaxed(method) or method.edge_update == "slow-dual":
         return []
     return [
@@ -238,7 +238,7 @@ def _warn_too_relaxed(method: Any) -> list[str]:
     ]
 
 
-def _warn_biased(method: Any, facts: Facts) -> list[str]:
+def _warn_biased(method: Keys, facts: Facts) -> list[str]:
     compressor = method.compressor
     if method.edge_update == "slow-dual":
         return []

@@ -6,26 +6,25 @@ Forms B to D keep the edge variables of form A, and derive their first state fro
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import ClassVar
 
 import numpy as np
 
 from decentral.algorithms.lt_admm import edge_correction, local_training
-from decentral.algorithms.lt_admm_cc_edges import State, has_last_term, take_estimate, update_edges
+from decentral.algorithms.lt_admm_cc_edges import EdgeForm, Keys, State, has_last_term, take_estimate, update_edges
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, blend
 
 
-@dataclass(frozen=True)
-class FormB:
+class FormB(EdgeForm):
     """The correction uses x̂_i in place of x_i."""
 
-    method: Any
-
-    def adapt_start(self, s: State) -> None:
+    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
+        s = super().init(x, hood, oracle)
         s.xh = s.x.copy()
+        return s
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
         method = self.method
@@ -46,11 +45,8 @@ class FormB:
         hood.later(receive)
 
 
-@dataclass(frozen=True)
-class FormC:
+class FormC(EdgeForm):
     """Each agent keeps its own z exactly."""
-
-    method: Any
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
         method = self.method
@@ -69,18 +65,17 @@ class FormC:
         hood.later(receive)
 
 
-@dataclass(frozen=True)
-class FormD:
+class FormD(EdgeForm):
     """Each arc carries one message, m_ij = z_ij − 2ρ x_i, which may be lost."""
 
-    method: Any
-
-    def adapt_start(self, s: State) -> None:
+    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         """The references are those of m_ij, which starts at −z_ij."""
+        s = super().init(x, hood, oracle)
         assert s.s is not None and s.r is not None
         s.u = None
         s.s *= -1
         s.r *= -1
+        return s
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
         method = self.method
@@ -117,7 +112,8 @@ class Sums:
 class FormE:
     """Only the model is sent, and two sums replace an agent's edge variables."""
 
-    method: Any
+    method: Keys
+    state: ClassVar[type] = Sums
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> Sums:
         u = hood.starting_points(x)
@@ -139,6 +135,9 @@ class FormE:
                 self._update_sums(s, columns, xh, hood)
 
         hood.later(receive)
+
+    def rescale(self, s: Sums, ratio: float, hood: Neighborhood) -> None:
+        s.dual *= ratio
 
     def _update_sums(self, s: Sums, columns: slice, xh: Known, hood: Neighborhood) -> None:
         alpha, rho = self.method.relaxation, self.method.penalty

@@ -17,6 +17,7 @@ import numpy as np
 from decentral.algorithms.facts import Facts
 from decentral.autotune import compression
 from decentral.autotune.compression import Prediction
+from decentral.autotune.method import Method
 from decentral.compressors.auto import Auto
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup, rounds
@@ -30,12 +31,14 @@ SHORT, LONG, TIMED_ROUNDS = 32, 1 << 15, 4
 
 
 def by_size(
-    method: Any, facts: Facts, graph: Graph, weights: MixingMatrix, network: Auto, sizes: Sequence[int]
+    method: Method, facts: Facts, graph: Graph, weights: MixingMatrix, network: Auto, sizes: Sequence[int]
 ) -> dict[int, list[Prediction]]:
     """Return the predictions of all candidates for float32 models of each size, with one agent per rank."""
     facts = replace(facts, d=LONG)
     tables, methods, _ = compression.candidates(method, facts)
-    oracles = {d: compression.DiagonalQuadratics(graph.n_agents, d, facts.L, facts.mu) for d in (SHORT, LONG)}
+    oracles = {
+        d: compression.DiagonalQuadratics(graph.n_agents, d, facts.L, facts.mu, np.float32) for d in (SHORT, LONG)
+    }
     predictions: dict[int, list[Prediction]] = {d: [] for d in sizes}
     for table, tuned in zip(tables, methods, strict=True):
         needed = compression.rounds_of(tuned, facts, graph, weights)
@@ -50,9 +53,8 @@ def by_size(
     return predictions
 
 
-def _round(method: Any, oracle: Any, graph: Graph, weights: MixingMatrix) -> Array:
+def _round(method: Method, oracle: Any, graph: Graph, weights: MixingMatrix) -> Array:
     """Measure one round. Return the seconds of all agents together, and the bytes on an arc."""
-    oracle.curvature, oracle.c = oracle.curvature.astype(np.float32), oracle.c.astype(np.float32)
     hood = InProcess(graph, weights, 0, np.float32)
     running = rounds(Setup(method, hood, oracle, rounds=TIMED_ROUNDS))
     next(running)

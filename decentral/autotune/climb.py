@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import Any
 
 import numpy as np
 
@@ -18,15 +17,15 @@ from decentral import logs
 from decentral.algorithms.base import PLAIN
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
+from decentral.autotune.candidate import WITH_MARGIN, Candidate, NoValues, Result
 from decentral.autotune.formulas import Formulas, open_values
+from decentral.autotune.method import Method, method_of
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.plan import STEP, Plan, is_small, tuned_steps
 from decentral.autotune.search import Factors
-from decentral.autotune.surrogate import Losses
 from decentral.errors import ConfigError
 from decentral.estimators import SGD, Oracle
 from decentral.loop import Setup
-from decentral.neighborhood import InProcess
 from decentral.problems import Problem
 
 log = logs.Logger(__name__)
@@ -72,14 +71,14 @@ def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
     if setup.oracle.estimator.name == "saga":  # Its gradients of single samples would take most of the time.
         setup = replace(setup, oracle=Oracle(setup.oracle.problem, SGD(facts.batch), setup.oracle.agents))
     scorer = Scorer(setup, facts, problem, trains_on_all=False)
-    local_steps = tuned_steps(setup.method, facts)
+    local_steps = tuned_steps(method_of(setup), facts)
     short, long = (max(gradients // local_steps, c.RATE_ROUNDS) for gradients in RATE_GRADIENTS)
     scored_agents = SCORED_AGENTS[is_small(setup, facts)]
 
     def score(index: int, rounds: int, agents: int = 0) -> Score:
         if not 0 <= index < len(LEARNING_RATES):
             return FAILED
-        method = setup.method.tuned(facts.with_smoothness(1 / LEARNING_RATES[index]))
+        method = method_of(setup).tuned(facts.with_smoothness(1 / LEARNING_RATES[index]))
         return scorer.score(method, [STEP], rounds, agents)
 
     log.info("searching for the step size; a number for algorithm.step_size skips these trials")
@@ -95,12 +94,12 @@ def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
     return RATE_MARGIN * LEARNING_RATES[best]
 
 
-def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> tuple[dict[str, Any], bool]:
+def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
     """Return values for all keys on "auto", from long trials that vary the keys of the plan. COLLECTIVE.
 
-    A key moves for as long as the score improves. The second result says whether a trial has run these values.
+    A key moves for as long as the score improves.
     """
-    method: Any = setup.method
+    method = method_of(setup)
     names = list(plan.keys)
     # A short trial on a convex problem may show that a longer step is faster, but not that a shorter one is.
     only_grows = setup.problem.convex and names == [STEP]
@@ -123,7 +122,7 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> tuple[dict
         factors[names[0]] /= c.STRONG_RESTART_DIVISOR
         best = score(factors, FAILED)
     if best == FAILED:
-        return {}, False
+        return NoValues.DIVERGED
     for step_ratio, other_ratio in REFINING_MOVES:
         ratios = dict.fromkeys(names, other_ratio) | {STEP: step_ratio}
         moves = [(name, move) for name in names for move in (ratios[name], 1 / ratios[name])]
@@ -138,10 +137,13 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> tuple[dict
     winner = dict(factors)
     if only_grows and best.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
         factors[STEP] = max(1.0, factors[STEP] / 2**0.5)
-    return open_values(method, _candidate(method, facts, factors)), factors == winner
+    numbers = open_values(method, _candidate(method, facts, factors))
+    if factors == winner:
+        return Candidate(numbers)
+    return Candidate(numbers, derivation=WITH_MARGIN)
 
 
-def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:
+def _candidate(method: Method, facts: Facts, factors: Factors) -> Method:
     """Return the method with multiples of its formulas. It mixes no more than it would without compression."""
     scale = factors.get(STEP, 1.0)
     usual = Formulas(method, facts).tuned(scale)
@@ -150,14 +152,3 @@ def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:
         uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(scale)
         values[name] = min(factors[name] * getattr(usual, name), getattr(uncompressed, name))
     return replace(usual, **values)
-
-
-def raced(made: Setup, facts: Facts, losses: Losses) -> float:
-    """Return the L of `learning_rate` with all agents in this process, as released versions offer it."""
-    facts = facts.with_smoothness(math.nan)
-    problem = losses(np.arange(facts.agents), sample_stride(facts))
-    rows = made.start if len(made.start) == facts.agents else made.start[0]
-    start = np.broadcast_to(rows, (problem.n, problem.d)).astype(np.float64)
-    return 1 / learning_rate(
-        Setup(made.method, InProcess(made.graph, made.weights), made.oracle, start), facts, problem
-    )

@@ -29,6 +29,7 @@ from decentral.algorithms.base import Algorithm
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
 from decentral.autotune.forecast import crossing
+from decentral.autotune.method import Method
 from decentral.autotune.surrogate import ExactOracle
 from decentral.compressors.auto import Auto
 from decentral.compressors.rotated import SHORTEST
@@ -64,7 +65,7 @@ SYNTHETIC_WIDTH, SYNTHETIC_ROUNDS, SYNTHETIC_AGENTS, SYNTHETIC_CONDITION = 512, 
 """The limits of the synthetic surrogate's dimension, rounds, agents and L/μ, which keep its run short."""
 
 
-def candidates(method: Any, facts: Facts) -> tuple[list[dict[str, Any]], list[Any], list[str]]:
+def candidates(method: Method, facts: Facts) -> tuple[list[dict[str, Any]], list[Any], list[str]]:
     """Return the compressors to compare.
 
     Returns:
@@ -72,7 +73,7 @@ def candidates(method: Any, facts: Facts) -> tuple[list[dict[str, Any]], list[An
         the method would warn about it.
     """
     tables: list[dict[str, Any]] = []
-    methods: list[Any] = []
+    methods: list[Method] = []
     excluded = []
     quantizers: list[dict[str, Any]] = [{"name": "quantize", "bits": bits} for bits in (8, 4)]
     quantizers.append({"name": "eden" if facts.d / parts_of(method) >= SHORTEST else "quantize", "bits": 2})
@@ -130,7 +131,7 @@ def choose(predictions: list[Prediction]) -> Prediction:
 
 
 def predict(
-    made: Setup, tables: list[dict[str, Any]], methods: list[Any], auto: Auto | Hardware, facts: Facts
+    made: Setup, tables: list[dict[str, Any]], methods: list[Method], auto: Auto | Hardware, facts: Facts
 ) -> tuple[list[Prediction], str]:
     """Predict, for each candidate compressor, the seconds per round and the rounds per tenfold error reduction. COLLECTIVE.
 
@@ -159,7 +160,7 @@ def predict(
     return [Prediction(t, s) for t, s in zip(tables[:2], seconds[:2], strict=True)], reason
 
 
-def measure(made: Setup, methods: list[Any], auto: Auto | Hardware, L: float) -> tuple[list[float], Rounds]:
+def measure(made: Setup, methods: list[Method], auto: Auto | Hardware, L: float) -> tuple[list[float], Rounds]:
     """Measure each method on the run's problem. COLLECTIVE, with the same result on all ranks.
 
     `L` is the smoothness of the f_i, which weights the disagreement in the error. If it is NaN, the error is F.
@@ -194,7 +195,7 @@ def switch_of(auto: Auto, graph: Graph) -> Hardware:
     return Hardware(Switch(graph.n_agents, auto.bandwidth or np.inf, auto.latency or 0.0), t_g=0.0)
 
 
-def _modelled(setup: Setup, methods: list[Any], hardware: Hardware) -> Array:
+def _modelled(setup: Setup, methods: list[Method], hardware: Hardware) -> Array:
     """Each method's modelled seconds per round. COLLECTIVE."""
     return np.array([try_rounds(replace(setup, method=method)).plan.seconds(hardware) for method in methods])
 
@@ -205,7 +206,7 @@ def gradient_seconds(setup: Setup) -> float:
     return min(gradients for _, gradients in _windows(replace(setup, oracle=timed), timed, warm=False))
 
 
-def _seconds(setup: Setup, methods: list[Any]) -> Array:
+def _seconds(setup: Setup, methods: list[Method]) -> Array:
     """Each method's seconds per round on the slowest rank. COLLECTIVE.
 
     Gradients cost the same for all candidates and may dominate, so they are timed separately and pooled. The rest is
@@ -242,11 +243,13 @@ def _windows(setup: Setup, timed: _TimedOracle, warm: bool) -> list[tuple[float,
             running = rounds(setup, TIMED_ROUNDS)
             k, _ = next(running)
         hood.max(np.zeros(1))  # a barrier
-        timed.spent, start = 0.0, time.perf_counter()
+        spent_before, start = timed.spent, time.perf_counter()
         for _ in range(count):
             k, state = next(running)
         hood.take(state.x)  # waits for a device
-        total, gradients = hood.max(np.array([time.perf_counter() - start, timed.spent]) / count).tolist()
+        total, gradients = hood.max(
+            np.array([time.perf_counter() - start, timed.spent - spent_before]) / count
+        ).tolist()
         done += count
         if done > 1 or (warm and total > TIMING_WINDOW):
             windows.append((total, gradients))
@@ -282,7 +285,7 @@ class _TimedOracle(Oracle):
 # --- Rounds per digit -------------------------------------------------------------------------------------------------
 
 
-def _rounds(setup: Setup, methods: list[Any], seconds: list[float], L: float, allowed: float) -> Rounds:
+def _rounds(setup: Setup, methods: list[Method], seconds: list[float], L: float, allowed: float) -> Rounds:
     """Each method's rounds per digit on the run's problem. The first may take `allowed` seconds. COLLECTIVE."""
     fewest, digits = LOSS_DIGITS if np.isnan(L) else ERROR_DIGITS
     hood, best, start = setup.hood, np.inf, 0.0
@@ -364,9 +367,10 @@ def rounds_of(method: Algorithm, facts: Facts, graph: Graph, weights: MixingMatr
 class DiagonalQuadratics(ExactOracle):
     """The synthetic surrogate: quadratics with random diagonal Hessians whose eigenvalues span [mu, L]."""
 
-    def __init__(self, agents: int, d: int, L: float, mu: float):
+    def __init__(self, agents: int, d: int, L: float, mu: float, dtype: type = np.float64):
         draws = Key(0, Purpose.SYNTHETIC, 0, np.arange(agents)).uniform(2 * d)
-        self.curvature, self.c = mu + (L - mu) * draws[:, :d], 2 * draws[:, d:] - 1
+        self.curvature: Array = (mu + (L - mu) * draws[:, :d]).astype(dtype)
+        self.c: Array = (2 * draws[:, d:] - 1).astype(dtype)
         self.curvature[:, 0], self.curvature[:, -1] = mu, L
         self.problem, self.d, self.evaluations = self, d, np.zeros(agents)
 

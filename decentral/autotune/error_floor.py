@@ -39,16 +39,16 @@ TINY_STEP = 300
 """A divisor that makes steps so small that a method follows the gradient flow."""
 
 
-def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
-    """Set the scale that reaches the target first by (1), or comes nearest to it within `max_rounds`."""
+def balance(search: Search, surrogate: Trials, max_rounds: int) -> tuple[float, float]:
+    """Return the scale that reaches the target first by (1), or comes nearest to it within `max_rounds`, and its rounds."""
+    best_scale, rounds = search.scale, search.rounds
     factors, trials = search.factors, search.trials
     given = getattr(search.method, "step_size", "auto") != "auto"
     times, flow, pace = _gradient_flow(search, surrogate, given)
     scale = search.scale * (1.0 if given else STABILITY_MARGIN)
     if search.compressed and not given and (larger := _damp_noise(search, scale)) > scale:
         rounds = np.interp(-trials.level / 2, -flow, times) / (pace * larger)
-        search.scale, search.rounds = larger, float(np.clip(rounds, 1, max_rounds))
-        return
+        return larger, float(np.clip(rounds, 1, max_rounds))
     scales = scale * 2.0 ** (-np.arange(1 if given else 160) / 8)
     measured: dict[float, float] = {}  # log s -> log b
     may_grow = not given
@@ -58,12 +58,12 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
         last = trace[-1]
         bursts = max(point.error for point in trace) > max(trials.level, 10 * last.error)
         if bursts and math.log(scale) > max(measured, default=math.inf):  # a larger scale is unstable
-            return
+            break
         if last.error == math.inf:
             if given:
-                return
+                break
             scale, may_grow = scale / 2, False
-            scales, search.scale = scales[scales <= scale], scale
+            scales, best_scale = scales[scales <= scale], scale
             continue
         measured[math.log(scale)] = math.log(max(_floor(trace, max_rounds), 1e-300))
         floors = _interpolate(measured, scales)
@@ -71,17 +71,18 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
         needed = np.interp(floors - trials.level, -flow, times, right=math.inf) / (pace * scales)
         final = floors + np.interp(pace * scales * max_rounds, times, flow)
         best = int(np.argmin(needed if needed.min() <= max_rounds else final))
-        search.scale, search.rounds = float(scales[best]), float(np.clip(needed[best], 1, max_rounds))
+        best_scale, rounds = float(scales[best]), float(np.clip(needed[best], 1, max_rounds))
         room = best == 0 and 4 * floors[0] < trials.level  # for twice the scale, which quadruples the floor
-        if may_grow and room and search.rounds > search.horizon and trials.affordable > last.k:
+        if may_grow and room and rounds > search.horizon and trials.affordable > last.k:
             scale, scales = 2 * scales[0], 2 * scales  # the short trials of the search may have favored small ones
             trace = list(surrogate.run(search.tuned(scale / STABILITY_MARGIN, factors), 2 * c.SHORT_HORIZON))
             if grows(trace) or trials.affordable < c.WARM_UP:
-                return
+                break
             continue
-        scale = max(search.scale, scale * last.k / max(trials.affordable, 1))  # small step sizes drift more slowly
+        scale = max(best_scale, scale * last.k / max(trials.affordable, 1))  # small step sizes drift more slowly
         if scale > scales[0] or min(abs(known - math.log(scale)) for known in measured) < 0.2:
-            return
+            break
+    return best_scale, rounds
 
 
 def _gradient_flow(search: Search, surrogate: Trials, given: bool) -> tuple[Array, Array, float]:

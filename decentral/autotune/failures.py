@@ -39,22 +39,12 @@ class TrialOracle(Oracle):
 @contextmanager
 def deferring_errors(hood: Neighborhood) -> Iterator[None]:
     """Keep the errors of messages for `has_failed`. In a single process, a DivergedError ends the block silently."""
-    hood.defer_errors = True
-    device = hood.device
-    if device is not None:  # Rows that are not finite are sent as they are, so their receivers flag them too.
-        device.holds_errors = True
     try:
-        with np.errstate(all="ignore"):
+        with hood.holding_errors(), np.errstate(all="ignore"):
             yield
     except DivergedError:
         if hood.ranks > 1:
             raise
-    finally:
-        hood.defer_errors = False
-        hood.deferred_error = None
-        if device is not None:
-            device.clear_errors()
-            device.holds_errors = False
 
 
 def has_failed(trial: Setup) -> bool:

@@ -1,4 +1,4 @@
-"""A method's own formulas for its keys on "auto". Every chooser calls them here, where `published` caps them."""
+"""A method's own formulas for its keys on "auto". Every chooser calls them here, where the ceilings cap them."""
 
 from __future__ import annotations
 
@@ -8,38 +8,42 @@ from typing import Any
 
 from decentral.algorithms.base import is_auto
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm_cc import LTADMMCC
+from decentral.autotune.method import Method
 from decentral.experiment.published import capped, ceilings
 
 
 @dataclass(frozen=True)
 class Formulas:
-    """The formulas of a `method` that still has keys on "auto"."""
+    """The formulas of a `method` that still has keys on "auto".
 
-    method: Any
+    If the `facts` are those of the surrogate, `problem_facts` has those of the problem, on which the ceilings depend.
+    """
+
+    method: Method
     facts: Facts
+    problem_facts: Facts | None = None
 
     @cached_property
     def ceilings(self) -> dict[str, float]:
-        """The upper limits of those keys: the method's own, and the lower ones of a method that runs as published."""
-        limits: dict[str, float] = {}
-        if isinstance(self.method, LTADMMCC):
-            limits = self.method.ceilings(self.facts)
+        """The upper limits of those keys: the method's own, and those of a method that runs as published."""
+        own = self.method.ceilings(self.problem_facts or self.facts)
+        limits = {name: most for name, most in own.items() if is_auto(self.method, name)}
         if self.facts.published:
-            limits |= ceilings(self.method)
+            for name, most in ceilings(self.method).items():
+                limits[name] = min(most, limits.get(name, most))
         return limits
 
-    def tuned(self, scale: float = 1.0) -> Any:
+    def tuned(self, scale: float = 1.0) -> Method:
         """Return the method with their values, for gradient steps that are `scale` times as long as the usual ones."""
         facts = self.facts
         scaled = replace(facts, L=facts.L / scale, L_max=facts.L_max / scale, mu=facts.mu / scale)
         return self.capped(self.method.tuned(scaled))
 
-    def capped(self, candidate: Any) -> Any:
+    def capped(self, candidate: Method) -> Method:
         """Return a method that has values for the keys on "auto", with these lowered to their ceilings."""
         return capped(candidate, self.ceilings)
 
 
-def open_values(method: Any, candidate: Any) -> dict[str, Any]:
+def open_values(method: Method, candidate: Method) -> dict[str, Any]:
     """Return the values of `candidate` for the keys that `method` has on "auto"."""
     return {field.name: getattr(candidate, field.name) for field in fields(method) if is_auto(method, field.name)}

@@ -18,6 +18,7 @@ import numpy as np
 from decentral import logs
 from decentral.algorithms.base import PLAIN, is_auto
 from decentral.autotune import constants as c
+from decentral.autotune.method import Method
 from decentral.autotune.plan import Goal, is_strong, mixing_field
 from decentral.autotune.search import Factors, Search
 from decentral.errors import DecentralError
@@ -62,7 +63,7 @@ class LongTrials:
         self._reported_at = time.monotonic()
         self.results: dict[Any, Result] = {}
 
-    def tuned(self, factors: Factors) -> Any:
+    def tuned(self, factors: Factors) -> Method:
         others = {name: factor for name, factor in factors.items() if name != "step_size"}
         return self.search.tuned(c.FIRST_SCALE * factors.get("step_size", 1.0), others)
 
@@ -151,7 +152,7 @@ class LongTrials:
                 log.info(f"searching for step sizes: {len(self.results)} trials of {self.rounds_spent:,} rounds so far")
         return self.results[key]
 
-    def _cost(self, method: Any, horizon: int, best: Result, errors: dict[int, float]) -> float:
+    def _cost(self, method: Method, horizon: int, best: Result, errors: dict[int, float]) -> float:
         """Run a trial until it holds the level or has lost to the `best`, and fill `errors`."""
         level = self.search.trials.level
         reached = math.inf

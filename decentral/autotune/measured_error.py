@@ -12,6 +12,7 @@ from decentral.algorithms.base import compressor_of, is_auto
 from decentral.algorithms.facts import Facts, MeasuredError
 from decentral.algorithms.stability import typical_variance
 from decentral.autotune.failures import TrialOracle
+from decentral.autotune.method import Method, method_of
 from decentral.estimators import SGD, Full
 from decentral.loop import Setup
 from decentral.problems.consensus import Consensus
@@ -28,7 +29,7 @@ NORMAL_ENTRIES = 30_000
 
 def on_first_vectors(setup: Setup, facts: Facts) -> Facts:
     """Return the facts with the error on the run's first gradients and models, if a formula needs it. COLLECTIVE."""
-    if not _is_needed(setup.method, facts):
+    if not _is_needed(method_of(setup), facts):
         return facts
     hood = setup.hood
     compressor = compressor_of(setup.method)
@@ -59,7 +60,7 @@ def _error_on_normal_vectors(compressor: Any, d: int, dtype: Any) -> float:
     return _rounded(float(np.vdot(residuals, residuals) / np.vdot(vectors, vectors)))
 
 
-def on_random_vector(method: Any, facts: Facts, dtype: str) -> Facts:
+def on_random_vector(method: Method, facts: Facts, dtype: str) -> Facts:
     """Return the facts with the error of the compressor on normal entries, where no gradient is available."""
     compressor = compressor_of(method)
     if not _is_needed(method, facts):
@@ -69,7 +70,7 @@ def on_random_vector(method: Any, facts: Facts, dtype: str) -> Facts:
     return _with_error(facts, compressor, _relative_error(compressor, _random_vector(facts.d, dtype)))
 
 
-def _is_needed(method: Any, facts: Facts) -> bool:
+def _is_needed(method: Method, facts: Facts) -> bool:
     """Return whether a small and a large error give different values to the keys on "auto"."""
     compressor = compressor_of(method)
     if not compressor.relative:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.cohorts import vector_price
 from decentral.autotune import compression
+from decentral.autotune.candidate import NoValues
+from decentral.autotune.method import method_of
 from decentral.autotune.plan import Goal
-from decentral.autotune.restarts import FORMULAS, Searches
+from decentral.autotune.restarts import Searches
 from decentral.compressors.auto import Auto
 from decentral.errors import ProblemError
 from decentral.timing.plan import Hardware, try_rounds
@@ -54,8 +56,8 @@ def _seconds(searches: Searches) -> float:
     """Return the modelled time of a whole run with the searched step sizes. COLLECTIVE."""
     if searches.plan.goal is not Goal.ROUNDS:
         return math.inf
-    found = searches.first() or FORMULAS
-    if found.expected is None:
+    found = searches.first()
+    if isinstance(found, NoValues) or found.expected is None:
         return math.inf
     time = searches.experiment.time
     if time.has_links:
@@ -80,13 +82,13 @@ def _hardware(searches: Searches) -> Hardware:
 def best_compressor(searches: Searches) -> tuple[dict[str, Any], list[str]]:
     """Measure the candidates for compressor "auto". Return the table of the best, and a report on all. COLLECTIVE."""
     setup, facts, ranks = searches.setup, searches.facts, searches.ranks
-    method: Any = setup.method
+    method = method_of(setup)
     tables, methods, excluded = compression.candidates(method, facts)
     report = list(excluded)
     if len(tables) == 1:
         report.append("identity <- chosen, because all other candidates were skipped")
         return dict(tables[0]), report
-    network = method.compressor
+    network = cast(Auto | Hardware, method.compressor)
     if searches.experiment.time.has_links and network == Auto():
         network = _hardware(searches)
     with ranks.aborting(ProblemError):

@@ -18,6 +18,7 @@ from decentral.algorithms.abilities import should_agree
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
 from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
+from decentral.autotune.method import Method
 from decentral.autotune.surrogate import gradients_at
 from decentral.loop import Setup, rounds
 from decentral.metrics.rows import spread_agents
@@ -82,7 +83,7 @@ class Scorer:
         self.rounds_spent = 0
         self._scores: dict[str, Score] = {}
 
-    def score(self, method: Any, names: list[str], count: int, agents: int, rival: Score | None = None) -> Score:
+    def score(self, method: Method, names: list[str], count: int, agents: int, rival: Score | None = None) -> Score:
         """Return the score of a method after `count` rounds.
 
         Args:

@@ -9,17 +9,16 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import Any
 
 from decentral.algorithms.abilities import exchanges_mean, is_isolated
-from decentral.algorithms.base import compressor_of, is_auto, local_steps_of
+from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lead import LeadFamily
 from decentral.algorithms.parts import parts_of
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.stability import typical_variance
 from decentral.autotune import constants as c
 from decentral.autotune import surrogate
+from decentral.autotune.method import Method, method_of
 from decentral.autotune.search import biased_gossip
 from decentral.errors import counted
 from decentral.estimators import LOCAL
@@ -66,7 +65,7 @@ class Strategy(Enum):
     BALANCE = auto()
     """The formulas get the length of a round from the surrogate's curvature; see `workload`."""
     PATTERN = auto()
-    """Short trials are extrapolated; see `search`."""
+    """Short trials are extrapolated; see `pattern`."""
     GRID = auto()
     """Long trials begin with a coarse grid; see `long_trials`."""
     UNCOMPRESSED = auto()
@@ -103,6 +102,7 @@ class Plan:
         restarts: How often a run may restart with more careful values.
         fragile_key: The key that amplifies the errors of strong compression, which restarts lower first, or "".
         fallback: The plan that decides if these trials prove too short to tell, or too costly.
+        uncompressed: If that fallback is `Strategy.UNCOMPRESSED`, the plan for the method without its compressor.
     """
 
     why: str
@@ -117,6 +117,7 @@ class Plan:
     restarts: int = 0
     fragile_key: str = ""
     fallback: Plan | None = None
+    uncompressed: Plan | None = None
 
     @property
     def summary(self) -> str:
@@ -146,7 +147,7 @@ class Plan:
 
 def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     """Return the plan for the method of a setup. `target` has the levels of the metrics at which the run ends."""
-    method: Any = setup.method
+    method = method_of(setup)
     keys = tuple(name for name in (STEP, *c.FIELDS) if is_auto(method, name))
     if not keys:
         return Plan('no step size is "auto"')
@@ -162,8 +163,10 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
         plan = _with_surrogate(setup, facts, target, keys)
     plan = replace(_in_proportion(plan, setup.rounds), finds_rate=math.isnan(facts.L) and STEP in keys)
     plan = replace(plan, fallback=_fallback(plan, method, facts, setup.rounds))
+    if plan.fallback is not None and plan.fallback.strategy is Strategy.UNCOMPRESSED:
+        plan = replace(plan, uncompressed=make_plan(*without_compression(setup, facts), target))
 
-    if needs_slow_reference(method, facts) and is_auto(method, REFERENCE):
+    if method.needs_slow_reference(facts) and is_auto(method, REFERENCE):
         return replace(plan, restarts=STRONG_RESTARTS, fragile_key=REFERENCE)
     if is_strong(method, facts.d) and mixing_field(method):
         return replace(plan, restarts=STRONG_RESTARTS, fragile_key=mixing_field(method))
@@ -172,15 +175,15 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     return replace(plan, restarts=MAX_RESTARTS)
 
 
-def needs_slow_reference(method: Any, facts: Facts) -> bool:
-    """Whether a method is LEAD or CEDAS with a biased sparsifier, whose instability may take thousands of rounds to show."""
-    return isinstance(method, LeadFamily) and method.needs_slow_reference(facts)
+def without_compression(setup: Setup, facts: Facts) -> tuple[Setup, Facts]:
+    method = replace(method_of(setup), compressor=PLAIN)
+    return replace(setup, method=method), replace(facts, compression_error=None)
 
 
-def _fallback(plan: Plan, method: Any, facts: Facts, run_rounds: int | None) -> Plan | None:
+def _fallback(plan: Plan, method: Method, facts: Facts, run_rounds: int | None) -> Plan | None:
     """Return the plan for the case that trials on the problem do not decide. Only running them shows that."""
     outlasts_trials = plan.goal is Goal.ROUNDS and (run_rounds or UNLIMITED) > plan.rounds
-    if plan.strategy is Strategy.GRID and outlasts_trials and needs_slow_reference(method, facts):
+    if plan.strategy is Strategy.GRID and outlasts_trials and method.needs_slow_reference(facts):
         why = "they do not reach the target on the problem"
         return Plan(why, Strategy.UNCOMPRESSED, Place.SURROGATE, Goal.ROUNDS, (STEP,))
     if plan.place is not Place.ONE_PROCESS:
@@ -199,7 +202,7 @@ def _fallback(plan: Plan, method: Any, facts: Facts, run_rounds: int | None) -> 
 
 def has_long_rounds(setup: Setup) -> bool:
     """Whether a run has rounds = "auto", and a method with several local steps."""
-    method: Any = setup.method
+    method = method_of(setup)
     return setup.rounds == UNLIMITED and "local_steps" in method.__dataclass_fields__ and method.local_steps != 1
 
 
@@ -216,7 +219,7 @@ def _in_proportion(plan: Plan, run_rounds: int | None) -> Plan:
 
 
 def _with_surrogate(setup: Setup, facts: Facts, target: Mapping[str, float], keys: tuple[str, ...]) -> Plan:
-    method = setup.method
+    method = method_of(setup)
     strong = is_strong(method, facts.d)
     is_private = setup.data is not None and setup.data.shares is not None
     fits = _data_entries(setup, facts) <= MAX_SAMPLED_ENTRIES
@@ -255,7 +258,7 @@ def _with_surrogate(setup: Setup, facts: Facts, target: Mapping[str, float], key
 
 def _without_surrogate(setup: Setup, facts: Facts) -> Plan:
     """Return the plan for a convex problem that is nonsmooth, or too large for rank 0."""
-    method = setup.method
+    method = method_of(setup)
     why, place, rounds = "the problem is large", Place.RANKS, LARGE_ROUNDS
     if setup.problem.nonsmooth_term is not None:
         why = "the problem is nonsmooth"
@@ -271,7 +274,7 @@ def _without_surrogate(setup: Setup, facts: Facts) -> Plan:
 
 def _without_optimum(setup: Setup, facts: Facts) -> Plan:
     """Return the plan for a neural network, another nonconvex loss, or consensus."""
-    method = setup.method
+    method = method_of(setup)
     why = "the losses are not known to be smooth and convex"
     if not is_small(setup, facts):
         return Plan("long trials are too costly for a task or a large model")
@@ -294,7 +297,7 @@ def _without_optimum(setup: Setup, facts: Facts) -> Plan:
 
 
 def _why_no_trials(setup: Setup, facts: Facts) -> str:
-    method: Any = setup.method
+    method = method_of(setup)
     if is_isolated(method):
         return "the agents have no common optimum"
     if parts_of(method) > 1:
@@ -315,7 +318,7 @@ def _why_no_trials(setup: Setup, facts: Facts) -> str:
     return ""
 
 
-def tuned_steps(method: Any, facts: Facts) -> int:
+def tuned_steps(method: Method, facts: Facts) -> int:
     """Return the local steps of a round, which may depend on keys that are "auto"."""
     if math.isnan(facts.L):
         facts = facts.with_smoothness(1.0)
@@ -333,7 +336,7 @@ def seconds(agents: int) -> float:
     return float(SEARCH_SECONDS * max(1.0, agents / c.FEW_AGENTS) ** c.BUDGET_EXPONENT)
 
 
-def is_strong(method: Any, d: int) -> bool:
+def is_strong(method: Method, d: int) -> bool:
     """Whether a method gossips with so much compression that its usual mixing may be unstable."""
     compressor = compressor_of(method)
     if biased_gossip(method, d):
@@ -341,7 +344,7 @@ def is_strong(method: Any, d: int) -> bool:
     return not method.common and compressor.relative and typical_variance(compressor, d) >= STRONG_VARIANCE
 
 
-def mixing_field(method: Any) -> str:
+def mixing_field(method: Method) -> str:
     """Return the field on "auto" that weighs the neighbors' messages, or ""."""
     return next((name for name in ("mixing_step", "dual_step") if is_auto(method, name)), "")
 
@@ -370,9 +373,9 @@ def _data_entries(setup: Setup, facts: Facts) -> float:
     return facts.agents * facts.samples * width
 
 
-def aimed_metrics(method: Any, facts: Facts) -> tuple[str, ...]:
+def aimed_metrics(method: Method, facts: Facts) -> tuple[str, ...]:
     """The metrics that a search can aim at. The gap may be known only on the surrogate, which has no sampling noise."""
-    samples_clients = method.floor and getattr(method, "clients", 0)
+    samples_clients = bool(method.floor) and bool(getattr(method, "clients", 0))
     return ("grad_norm_sq",) if facts.stochastic or samples_clients else ("grad_norm_sq", "gap")
 
 

@@ -14,17 +14,19 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
-from decentral.algorithms.base import Fallback, is_auto
+from decentral.algorithms.base import Fallback, compressor_of, is_auto
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, step_sizes
-from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR
+from decentral.autotune import climb, strategies
+from decentral.autotune.candidate import Candidate, NoValues, Result
+from decentral.autotune.constants import MAX_DATA_ENTRIES, NEGLIGIBLE_VARIANCE, STRONG_RESTART_DIVISOR
 from decentral.autotune.formulas import Formulas
+from decentral.autotune.method import Method, method_of
 from decentral.autotune.own_models import Scorer
 from decentral.autotune.plan import REFERENCE, STEP, Place, Plan, Strategy, make_plan
 from decentral.autotune.served import Service
-from decentral.autotune.step_sizes import Candidate
 from decentral.autotune.surrogate import Losses
+from decentral.autotune.testbed import Subject
 from decentral.autotune.trial import gradient_counts
 from decentral.data.lazy import Rows
 from decentral.errors import DivergedError, Notice, ProblemError, Topic
@@ -38,6 +40,8 @@ from decentral.state import Array
 
 log = logs.Logger(__name__)
 FORMULAS = Candidate({})
+RESTART_FACTORS = (0.5, 0.125, 0.0)
+"""Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +71,7 @@ class Searches:
 
     def with_values(self, values: Mapping[str, Any]) -> Searches:
         """Return the searches for the same method with other values of some keys."""
-        method: Any = self.setup.method
+        method = method_of(self.setup)
         setup = dataclasses.replace(self.setup, method=dataclasses.replace(method, **values))
         return dataclasses.replace(self, setup=setup)
 
@@ -75,13 +79,10 @@ class Searches:
     def has_floor(self) -> bool:
         return bool(self.setup.method.floor) or self.facts.estimator == "sgd"
 
-    def first(self) -> Candidate | None:
-        """Return the step sizes of the first attempt. COLLECTIVE.
-
-        The result is `FORMULAS` if nothing converged, and None if the plan has no trials.
-        """
+    def first(self) -> Result:
+        """Return the step sizes of the first attempt, or the reason why the formulas stay. COLLECTIVE."""
         if self.plan.place is None:
-            return None
+            return NoValues.NO_TRIALS
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
         key = f"{method} {json.loads(e.essence)['algorithm']} {self.facts.estimator} {e.target} {self.plan}"
@@ -95,14 +96,14 @@ class Searches:
             key += repr(self.facts.compression_error)
         if key not in self.cache:
             self.cache[key] = self._search()
-        candidate: Candidate = self.cache[key]
-        return candidate
+        found: Result = self.cache[key]
+        return found
 
-    def account(self, found: Candidate | None) -> str:
+    def account(self, found: Result) -> str:
         """Return the plan in a line, with what became of it."""
-        if found is not None and not found.numbers:
-            return f"{self.plan}; nothing converged, so the formulas stayed"
-        if found is not None and found.remark:
+        if isinstance(found, NoValues) and found is not NoValues.NO_TRIALS:
+            return f"{self.plan}; {found.value}, so the formulas stayed"
+        if isinstance(found, Candidate) and found.remark:
             return f"{self.plan}; {found.remark}"
         return str(self.plan)
 
@@ -116,20 +117,23 @@ class Searches:
             origin = Origin(Source.DERIVED, f"from {plan.summary}, {found.derivation}")
         return dict.fromkeys(plan.keys, origin)
 
-    def _search(self) -> Candidate:
+    def _search(self) -> Result:
         """Run the trials of the plan. COLLECTIVE."""
         if self.plan.place is Place.RANKS:
             scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
             with self.ranks.aborting(ProblemError, DivergedError):
-                return step_sizes.climbed(self.setup, self.facts, scorer, self.plan)
+                return climb.search(self.setup, self.facts, scorer, self.plan)
 
-        def fields_of_best(losses: Losses) -> Any:
-            best = step_sizes.choose(self.setup, self.facts, losses, self.experiment.target) or FORMULAS
-            if isinstance(best, tuple):  # from a replacement of `choose`
-                return best
-            return astuple(best)
+        def as_plain_data(losses: Losses) -> Any:
+            found = strategies.search(Subject(self.setup, self.facts, losses, self.experiment.target), self.plan)
+            if isinstance(found, NoValues):
+                return found.value
+            return astuple(found)
 
-        return Candidate(*self.on_rank_zero(fields_of_best))
+        sent = self.on_rank_zero(as_plain_data)
+        if isinstance(sent, str):
+            return NoValues(sent)
+        return Candidate(*sent)
 
     def sample(self) -> Problem:
         """Return the losses of this rank's agents on the samples that the trials of `climb` score."""
@@ -242,7 +246,7 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     `formulas` has the values of the method's own formulas.
     """
     yield first
-    method, d = searches.setup.method, searches.facts.d
+    method, d = method_of(searches.setup), searches.facts.d
     plan = searches.plan
     if plan.fragile_key == REFERENCE:
         for restart in range(1, plan.restarts + 1):
@@ -260,7 +264,7 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
             yield Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart, is_rough=True)
         return
     for restart in range(1, plan.restarts):
-        smaller = step_sizes.more_careful(first.numbers, method, d, restart)
+        smaller = more_careful(first.numbers, method, d, restart)
         if not smaller:
             break
         slowdown = max(first.numbers[name] / value for name, value in smaller.items())
@@ -268,11 +272,25 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     yield FORMULAS
 
 
+def more_careful(numbers: dict[str, Any], method: Method, d: int, again: int) -> dict[str, Any]:
+    """Return smaller values for some of the searched `numbers`, for restart number `again` (1 to 3).
+
+    An empty result means that the default formulas apply. Mixing amplifies compression noise, so it shrinks too.
+    """
+    factors = {"step_size": RESTART_FACTORS[again - 1]}
+    omega = compressor_of(method).omega(d)
+    if omega is None or omega > NEGLIGIBLE_VARIANCE:
+        factors |= dict.fromkeys(("mixing_step", "dual_step"), factors["step_size"])
+    elif factors["step_size"] and numbers.get("mixing_step", 1.0) > 1:  # it may be unstable with every step size
+        factors["mixing_step"] = 1 / numbers["mixing_step"]
+    return {name: numbers[name] * factor for name, factor in factors.items() if name in numbers and factor}
+
+
 def _with_slower_reference(
     searches: Searches, first: Candidate, formulas: Mapping[str, Any], restart: int
 ) -> Candidate:
     """Halve the reference step beyond what the smaller step sizes need. Less mixing alone would damp less."""
-    method: Any = searches.setup.method
+    method = method_of(searches.setup)
     values = {**formulas, **first.numbers}
     smaller = {name: values[name] / 1.25**restart for name in (STEP, "mixing_step") if is_auto(method, name)}
     stable = Formulas(dataclasses.replace(method, **smaller), searches.facts).tuned().reference_step

@@ -18,6 +18,7 @@ from decentral.algorithms.base import compressor_of, local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.autotune import surrogate
 from decentral.autotune.constants import LONG_HORIZON, SHORT_HORIZON
+from decentral.autotune.method import Method
 from decentral.autotune.trial import Trials
 from decentral.loop import Setup, rounds
 from decentral.random import Key, Purpose
@@ -60,7 +61,7 @@ class _AroundOptimum:
         return gradients
 
 
-def safe_step_size(method: Any, facts: Facts, trials: Trials, seconds: float) -> float:
+def safe_step_size(method: Method, facts: Facts, trials: Trials, seconds: float) -> float:
     """Return the method's step size, divided by `MARGIN` until it is safe.
 
     Args:
@@ -86,7 +87,7 @@ def safe_step_size(method: Any, facts: Facts, trials: Trials, seconds: float) ->
     return step_size
 
 
-def _is_stable(method: Any, trials: Trials, oracle: Any, horizon: int) -> bool:
+def _is_stable(method: Method, trials: Trials, oracle: Any, horizon: int) -> bool:
     start = DISPLACEMENT * Key(0, Purpose.TEST, 6, np.arange(1)).normal(oracle.problem.d)
     limit = GROWTH * np.square(start).sum()
     starts = np.repeat(start, oracle.problem.n, axis=0)

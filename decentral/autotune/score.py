@@ -11,9 +11,9 @@ import math
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from decentral.algorithms.base import Algorithm
 from decentral.autotune.constants import HOLD, SHORT_HORIZON, WARM_UP
 from decentral.autotune.forecast import Point, columns, crossing, flat, forecast, grows
+from decentral.autotune.method import Method
 from decentral.autotune.trial import Trials
 
 STEADY = 0.03
@@ -84,7 +84,7 @@ class _Race:
 
 def score(
     trials: Trials,
-    method: Algorithm,
+    method: Method,
     horizon: int,
     incumbent: RoundsNeeded,
     *,

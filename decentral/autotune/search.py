@@ -14,10 +14,10 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import PLAIN, UNRELAXED, compressor_of, is_auto
-from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import grows
 from decentral.autotune.formulas import Formulas, open_values
+from decentral.autotune.method import Method
 from decentral.autotune.score import RoundsNeeded, score
 from decentral.autotune.trial import Trials
 from decentral.errors import DecentralError
@@ -39,11 +39,13 @@ SLOW_GAP = 1e-3
 """The spectral gap below which many scales score alike, so a far smaller one is tried too."""
 LADDER = ((1.0, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4.0, 0.0), (16.0, 0.0))
 """Fallbacks without compression: a divisor of the scale, and an exponent that takes the fields back to the formulas."""
+FORECAST_MISS, SURROGATE_MISS = 1.5, 1.3
+"""If measured / predicted rounds exceeds these, the forecast or the surrogate was wrong, and smaller scales are tried."""
 COMPRESSED_LADDER = (1.0, 1.5, 3.0, 10.0, 100.0)
 """Fallbacks with compression: divisors of the mixing, which amplifies the compression error. The scale falls by a root of them."""
 
 
-def biased_gossip(method: Any, d: int) -> bool:
+def biased_gossip(method: Method, d: int) -> bool:
     """Whether a method sends messages with biased compression, such as top-k, to its neighbors.
 
     Neighbors then learn of a change several rounds later. The delay makes agents oscillate around each other. Stronger
@@ -54,7 +56,7 @@ def biased_gossip(method: Any, d: int) -> bool:
     return bool(compressor.relative) and compressor.omega(d) is None and not method.common
 
 
-def is_nearly_exact(method: Any, d: int) -> bool:
+def is_nearly_exact(method: Method, d: int) -> bool:
     """Whether a method compresses so finely that its trials can send whole vectors, which is faster."""
     return 0 < (compressor_of(method).omega(d) or 0) <= c.NEGLIGIBLE_VARIANCE and not method.floor
 
@@ -72,8 +74,10 @@ class Search:
         tried: The values of each trial that has converged.
     """
 
-    def __init__(self, method: Any, facts: Facts, trials: Trials, max_reference_step: float = math.inf):
-        self.method, self.facts, self.max_reference_step = method, facts, max_reference_step
+    def __init__(self, formulas: Formulas, trials: Trials, max_reference_step: float = math.inf):
+        method, facts = formulas.method, formulas.facts
+        self.formulas, self.method, self.facts = formulas, method, facts
+        self.max_reference_step = max_reference_step
         self.compressed = compressor_of(method).name != "identity" and not is_nearly_exact(method, facts.d)
         self.biased = biased_gossip(method, facts.d)
         self.fields = [name for name in c.FIELDS if is_auto(method, name)]
@@ -89,10 +93,6 @@ class Search:
         self.use(trials)
 
     @property
-    def formulas(self) -> Formulas:
-        return Formulas(self.method, self.facts)
-
-    @property
     def mixing_fields(self) -> list[str]:
         """The fields that weigh messages from neighbors."""
         return [name for name in self.fields if name != "reference_step"]
@@ -102,16 +102,25 @@ class Search:
         self.trials = trials
         list(trials.run(self.tuned(self.scale, self.factors), 2))
 
+    def bound_by(self, surrogate: Trials) -> None:
+        """Take the scores on the surrogate, without compression, as lower bounds of those with minibatches."""
+        self.bound = Search(self.formulas, replace(surrogate, compressor=surrogate.compressor and PLAIN))
+        self.bound.reset(c.SHORT_HORIZON / 2)
+
+    def take(self, scale: float, rounds: float) -> None:
+        """Move the best candidate to a scale that a formula has found, and to the rounds that it predicts."""
+        self.scale, self.rounds = scale, rounds
+
     def reset(self, horizon: float) -> None:
         """Forget all scores, and set the horizon."""
         self.horizon, self.rounds = int(horizon), math.inf
         self._scores: dict[Any, RoundsNeeded] = {}
 
-    def tuned(self, scale: float, factors: Factors) -> Any:
+    def tuned(self, scale: float, factors: Factors) -> Method:
         """The method with the step sizes of a candidate."""
         return self._limited(self._uncapped(scale, factors))
 
-    def _limited(self, method: Any) -> Any:
+    def _limited(self, method: Method) -> Method:
         """Lower the fields to their ceilings, and the dual step to what the relaxation allows."""
         method = self.formulas.capped(method)
         excess = self._dual_step_excess(method)
@@ -119,12 +128,12 @@ class Search:
             return replace(method, dual_step=method.dual_step / excess)
         return method
 
-    def _dual_step_excess(self, method: Any) -> float:
+    def _dual_step_excess(self, method: Method) -> float:
         if is_auto(self.method, "relaxation"):
             return float(method.dual_step_excess(self.facts) or 0.0)
         return 0.0
 
-    def _skips_relaxation(self, method: Any) -> bool:
+    def _skips_relaxation(self, method: Method) -> bool:
         """Whether the relaxation is too large for the dual step, or below 1/2 although there is no noise to damp."""
         if not is_auto(self.method, "relaxation") or method.dual_step_excess(self.facts) is None:
             return False
@@ -135,7 +144,7 @@ class Search:
             return excess > CEILING_OVERSHOOT
         return excess > 1
 
-    def _uncapped(self, scale: float, factors: Factors) -> Any:
+    def _uncapped(self, scale: float, factors: Factors) -> Method:
         method = self.formulas.tuned(scale)
         return replace(method, **{name: getattr(method, name) * factor for name, factor in factors.items()})
 
@@ -347,3 +356,49 @@ class Search:
         while self.accept(self.scale * up, factors | {name: self.factors[name] * ratio**0.5}, c.CLEAR_GAIN):
             self.poll_scale(up)
         return True
+
+    # --- Checks of the result ----------------------------------------------------------------------------------------
+
+    def confirm_forecast(self) -> None:
+        """Run the best candidate for the predicted rounds with another seed, and try other values if it is much slower.
+
+        A forecast is too optimistic if a slowly decaying part of the error was still small in the short trials.
+        """
+        self.seed = 2
+        while True:
+            predicted = self.min_rounds = self.rounds
+            affordable = self.trials.affordable / (1.5 if self.compressed else 2.5)
+            horizon = min(max(2 * predicted, c.SHORT_HORIZON), affordable)
+            if horizon < min(self.horizon, predicted) or not self.rescore(horizon):
+                return
+            if self.rounds < FORECAST_MISS * predicted:
+                if not self.compressed:
+                    self.poll_scale(2**0.5)  # large step sizes start slowly, and may have been rejected too early
+                return
+            self.drop_over_relaxation()
+            self.poll_scale(2**-0.25, 0.5, 2.0)
+
+    def check_on_problem(self, real: Trials) -> None:
+        """Repeat the pattern search on the real problem, with trials that run until the target, if the budget allows.
+
+        A loss may be steeper at the start than at the optimum, where the surrogate is fitted.
+        """
+        self.trials = real
+        affordable = real.affordable
+        scale, factors, predicted = self.scale, self.factors, self.rounds
+        if affordable < 3 * predicted:
+            return
+        self.extrapolate = False
+        if self.rescore(min(3 * predicted + c.SHORT_HORIZON, affordable / 2.3)):
+            if self.rounds > SURROGATE_MISS * predicted and not self.method.floor:
+                if self.compressed:
+                    self.accept(self.scale, {name: 0.7 * self.factors.get(name, 1.0) for name in self.fields})
+                elif self.rounds <= self.horizon:  # it reaches the target, so the stability limit may be close
+                    self.accept(self.scale / 2**0.25, self.factors)
+                for divisor in (2, 4, 8):  # all scales that are too large may end in cycles with similar scores
+                    if not self.accept(scale / divisor, self.factors) and self.rounds <= self.horizon:
+                        break
+            self.poll_scale(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
+            self.poll_fields()
+        if self.method.floor and self.rounds > self.horizon:
+            self.scale, self.factors, self.rounds = scale, factors, predicted

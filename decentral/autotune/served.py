@@ -6,6 +6,7 @@ and the state of the estimators stay on their ranks. A single process runs the s
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
@@ -55,7 +56,7 @@ class Service:
         self.problems: dict[int, Problem] = {}
         self.singles: dict[int, list[Problem]] = {}  # sums over the agents of a rank would depend on the layout
         self.oracles: dict[int, tuple[Oracle, Any]] = {}
-        self.handles = 0
+        self.handles = itertools.count(1)
 
     def run(self, search: Callable[[Losses], Any]) -> Any:
         """Call `search` on rank 0 while the other ranks serve it, and return its result on every rank. COLLECTIVE."""
@@ -194,9 +195,13 @@ class Served:
     def merged(self) -> list[Served]:
         """See `Problem.merged`. The result has only `loss_sums`."""
         whole = copy(self)
-        whole.sizes = self.sizes.sum(keepdims=True)
-        whole._shares = self.sizes / whole.sizes
+        whole._pool()
         return [whole]
+
+    def _pool(self) -> None:
+        total = self.sizes.sum(keepdims=True)
+        self._shares = self.sizes / total
+        self.sizes = total
 
 
 class ServedOracle(Oracle):
@@ -207,8 +212,11 @@ class ServedOracle(Oracle):
     def __init__(self, problem: Any, estimator: Any, agents: Array, seed: int = 0):
         super().__init__(problem, estimator, agents, seed)
         self.served: Served = problem
-        self.handle = self.served.service.handles = self.served.service.handles + 1
+        self.handle = next(self.served.service.handles)
         self.remembers = estimator.name != "full"
+
+    def begin_trial(self, seed: int) -> None:
+        self.seed, self.calls = seed, 0
 
     def _ask(self, request: Request, x: Agents, k: int = 0, t: int = 0) -> Agents:
         who = np.ones(self.served.n, bool) if self.who is None else self.who

@@ -95,6 +95,9 @@ class Quadratics(ExactOracle):
         self._Vt = np.ascontiguousarray(V.T)
         self._spectra: Any = None
 
+    def begin_trial(self, seed: int) -> None:
+        self.calls = 0
+
     def constants(self) -> tuple[Array, Array, Array]:
         """See `Problem`."""
         if self._spectra is None:
@@ -345,7 +348,7 @@ def _sketched(losses: Losses, kind: Any, facts: Facts) -> Problem:
         wide = _replaced(wide, X=sparse.applied(wide.X, lambda rows: rows @ sketch))
         L = objective(wide).constants()[0].max()
         wide.X.sort_indices()
-        wide.X.data *= math.sqrt(max(facts.L - wide.l2, 0.0) / max(L - wide.l2, 1e-300))
+        np.multiply(wide.X.data, math.sqrt(max(facts.L - wide.l2, 0.0) / max(L - wide.l2, 1e-300)), out=wide.X.data)
     narrow: Problem = _replaced(wide)
     return narrow
 

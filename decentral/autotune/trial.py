@@ -16,6 +16,7 @@ import numpy as np
 from decentral.algorithms.base import compressor_of
 from decentral.autotune.constants import DIVERGED
 from decentral.autotune.forecast import Point
+from decentral.autotune.method import Method
 from decentral.autotune.served import Served
 from decentral.autotune.surrogate import Quadratics, grad_norm_sq
 from decentral.errors import DecentralError
@@ -102,11 +103,24 @@ class Budget:
         """Start a phase with this share of the unspent seconds."""
         self.end = self.spent + share * (self.seconds - self.spent)
 
+    def charge(self, seconds: float, largest_share: float) -> None:
+        """Pay for work, but with no more than this share of the total."""
+        self.spent += min(seconds, largest_share * self.seconds)
+
+    def note_total(self, spent: float) -> None:
+        self.spent = spent
+
+    def raise_to(self, seconds: float) -> None:
+        self.seconds = max(self.seconds, seconds)
+
 
 class CountingOracle(Oracle):
     """An oracle that counts its calls."""
 
     calls = 0
+
+    def begin_trial(self, seed: int) -> None:
+        self.seed, self.calls = seed, 0
 
     def __call__(self, memory: Any, x: Array, k: int, t: int = 0) -> Array:
         self.calls += 1
@@ -166,14 +180,15 @@ class Trials:
         return int((seconds - points * self._point_price) / self.round_price)
 
     def run(
-        self, method: Any, count: int, seed: int = 1, start: Array | None = None, every: int = 0
+        self, method: Method, count: int, seed: int = 1, start: Array | None = None, every: int = 0
     ) -> Iterator[Point]:
         """Yield points of a trial from zero or from `start` (d,), until `count` rounds, divergence or the end of the budget.
 
         With `every`, the points are at most that many rounds apart.
         """
         oracle, problem, budget = self.oracle, self.oracle.problem, self.budget
-        self.hood.seed, oracle.seed, oracle.calls = seed, seed, 0
+        self.hood.reseed(seed)
+        oracle.begin_trial(seed)
         if self.compressor is not None:
             method = replace(method, compressor=self.compressor)
         rows: Any = None if start is None else np.broadcast_to(start, (problem.n, problem.d))
@@ -187,7 +202,7 @@ class Trials:
                     continue
                 points += 1
                 so_far = price(self._counts(method, state, k))
-                budget.spent = before + so_far + points * self._point_price
+                budget.note_total(before + so_far + points * self._point_price)
                 due = k + 1 + k // density
                 if every:
                     due = k + min(1 + k // 8, every)
@@ -222,7 +237,7 @@ class Trials:
         parts = np.concatenate((parts, [disagreement_part, error]))
         return Point(k, error if error < DIVERGED * len(x) else math.inf, disagreement, parts)
 
-    def _counts(self, method: Any, state: Any, k: int) -> dict[str, float]:
+    def _counts(self, method: Method, state: Any, k: int) -> dict[str, float]:
         """The work of k rounds, without the evaluations."""
         oracle, hood, (n, d) = self.oracle, self.hood, state.x.shape
         entries = k * sum(getattr(getattr(state, name), "size", 0) for name in state.__dataclass_fields__)

@@ -30,14 +30,15 @@ from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm_cc import LTADMMCC
-from decentral.algorithms.lt_admm_cc_values import dual_speed
-from decentral.autotune import step_sizes
+from decentral.autotune import testbed
+from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
 from decentral.autotune.formulas import Formulas, open_values
+from decentral.autotune.method import Method, method_of
 from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
-from decentral.autotune.restarts import Candidate, Searches
+from decentral.autotune.restarts import Searches
 from decentral.autotune.surrogate import Curvature
+from decentral.autotune.testbed import Subject
 from decentral.estimators import Oracle
 from decentral.estimators.sampling import by_smoothness, knows_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
@@ -78,7 +79,7 @@ class Workload:
 class Round(NamedTuple):
     """`method` has no "auto", and `rounds` are those expected for the error to fall by `DIGITS`."""
 
-    method: Any
+    method: Method
     batch: int
     rounds: float
     plan: str
@@ -95,7 +96,7 @@ class StepLimits(NamedTuple):
 def choose(searches: Searches) -> Workload:
     """Choose the keys that the configuration leaves open. COLLECTIVE."""
     e = searches.experiment
-    method: Any = searches.setup.method
+    method = method_of(searches.setup)
     if not searches.facts.L > 0 or searches.setup.problem.nonsmooth_term is not None:
         raise auto_rounds.refusal("it needs a smooth problem whose method constants() gives its smoothness")
     open_keys = auto_rounds.open_estimator_keys(e)
@@ -137,7 +138,7 @@ def with_estimator(searches: Searches, table: dict[str, Any]) -> Searches:
     old = searches.setup.oracle
     facts = replace(searches.facts, estimator=estimator.name, batch=getattr(estimator, "batch", 1))
     if by_smoothness(estimator):
-        facts.L_max = _weighted_smoothness(searches)
+        facts = replace(facts, L_max=_weighted_smoothness(searches))
     setup = replace(searches.setup, oracle=Oracle(old.problem, estimator, old.agents, old.seed))
     return replace(searches, setup=setup, facts=facts)
 
@@ -145,7 +146,7 @@ def with_estimator(searches: Searches, table: dict[str, Any]) -> Searches:
 def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     """Divide a round of the length (1) into steps. COLLECTIVE."""
     facts = searches.facts
-    method: Any = searches.setup.method
+    method = method_of(searches.setup)
     curvature = _curvature(searches)
     balanced = math.sqrt(_effective_gap(searches) / (curvature.L * curvature.mu))
     length = STRETCH * balanced
@@ -199,7 +200,7 @@ def _step_limits(searches: Searches, batch: int | None, exact_step: float, lengt
 
 def _local_steps(searches: Searches, length: float, limits: StepLimits) -> int:
     """Return the steps of a round of this length, unless the configuration fixes them."""
-    method: Any = searches.setup.method
+    method = method_of(searches.setup)
     if not auto_rounds.chooses_local_steps(searches.experiment):
         return int(method.local_steps)
     if is_auto(method, "step_size"):
@@ -217,27 +218,27 @@ def _has_compiled_steps(searches: Searches) -> bool:
     return has_kernel(oracle.problem, oracle.estimator)
 
 
-def _over_relaxation(method: Any, facts: Facts, rate: float) -> dict[str, float]:
+def _over_relaxation(method: Method, facts: Facts, rate: float) -> dict[str, float]:
     """Return the values that over-relax a method with local steps, if the messages are nearly exact."""
     variance = compressor_of(method).omega(facts.d)
     if facts.published or not facts.edges or variance is None or variance > NEGLIGIBLE_VARIANCE:
         return {}
-    values: dict[str, float] = method.over_relaxation(facts, rate)
-    return values
+    return method.over_relaxed_values(facts, rate)
 
 
 def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     """Search for the step sizes. An open batch gets those of exact gradients, and is made to allow them. COLLECTIVE."""
     facts = searches.facts
-    method: Any = searches.setup.method
+    method = method_of(searches.setup)
     searched = searches
     if has_open_batch:
         searched = with_estimator(searches, {"name": "full"})
     found = searched.first()
-    if found and facts.stochastic and has_open_batch:
-        found = replace(found, derivation="with exact gradients, for which the batch is large enough")
     plan = searched.account(found)
-    found = found or Candidate({})
+    if isinstance(found, NoValues):
+        found = Candidate({})
+    elif facts.stochastic and has_open_batch:
+        found = replace(found, derivation="with exact gradients, for which the batch is large enough")
     tuned = replace(Formulas(method, searched.facts).tuned(), **found.numbers)
     step_size = getattr(tuned, "step_size", 1 / facts.L)
     steps = local_steps_of(tuned)
@@ -279,7 +280,7 @@ def _curvature(searches: Searches) -> Curvature:
     target = searches.experiment.target
     measured = None
     if facts.agents <= MAX_AGENTS and not exceeds_one_rank(exact.setup, facts):
-        measured = exact.on_rank_zero(lambda losses: step_sizes.curvature(exact.setup, facts, losses, target))
+        measured = exact.on_rank_zero(lambda losses: testbed.curvature(Subject(exact.setup, facts, losses, target)))
     if measured is None:
         return Curvature(facts.L, max(2 * facts.mu, facts.L / UNKNOWN_CONDITION))
     return Curvature(*measured)
@@ -288,7 +289,7 @@ def _curvature(searches: Searches) -> Curvature:
 def _effective_gap(searches: Searches) -> float:
     """Return the gap of (1). Compression lowers it as much as the method's formulas lower the mixing."""
     facts = searches.facts
-    method: Any = searches.setup.method
+    method = method_of(searches.setup)
     gap = 1.0
     if uses_weights(method) and not method.common and facts.gap > 0:
         gap = facts.gap / max(facts.beta_w, RING_EIGENVALUE)
@@ -300,8 +301,7 @@ def _effective_gap(searches: Searches) -> float:
         uncompressed = replace(method, compressor=PLAIN).tuned(facts)
         compressed = method.tuned(facts)
         gap *= getattr(compressed, mixing) / getattr(uncompressed, mixing)
-        if isinstance(compressed, LTADMMCC):
-            gap *= dual_speed(compressed)
+        gap *= compressed.dual_speed()
     return gap
 
 

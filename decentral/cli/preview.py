@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from decentral import data, logs
 from decentral._compat.run_records import upgrade
 from decentral.algorithms.cohorts import vector_price
-from decentral.algorithms.lt_admm_cc import unused_keys
 from decentral.algorithms.run_length import ResolvedRun
 from decentral.cli import neural_preview
 from decentral.cli.preview_time import Timing
@@ -265,7 +264,7 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
     batch_lines = []
     if site_batches.has_site_batches(estimator):
         batch_lines.append(f"batches    {', '.join(map(str, estimator.batch))}")
-    used = {key: value for key, value in e.algorithm.items() if key not in unused_keys(method)}
+    used = {key: value for key, value in e.algorithm.items() if key not in method.unused_keys()}
     holder = "the first agent"
     if not e.names_data and problem.shares[0].agent != graph.ids[0]:
         holder = f"agent {problem.shares[0].agent}; the task fails on this host for the agents before it"

@@ -295,7 +295,9 @@ def _in_coordinates(X: Array, ptr: Array, coordinates: AnyCoordinates, dtype: st
             return sparse.joined(blocks)  # type: ignore[no-any-return]
         from scipy.sparse import vstack
 
-        return vstack(list(blocks), format="csr")  # type: ignore[no-any-return]
+        parts: Any = list(blocks)
+        changed: Array = vstack(parts, format="csr")
+        return changed
     changed = np.empty(X.shape, dtype)
     if in_file:
         changed = scratch.zeros(X.shape, np.dtype(dtype))

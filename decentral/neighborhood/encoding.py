@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -31,6 +33,25 @@ class Encoding(LocalOperations):
     deferred_error: tuple[int, str] | None = None
     """The round and the message of the first NonFiniteError that `defer_errors` has suppressed."""
     _clipped: Any = 0  # This becomes a device array once a device has counted.
+
+    @contextmanager
+    def holding_errors(self) -> Iterator[None]:
+        """Note the errors of messages in `deferred_error` or on the device within this block, and forget them afterwards."""
+        self.defer_errors = True
+        if self.device is not None:  # Rows that are not finite are sent as they are, so their receivers flag them too.
+            self.device.holds_errors = True
+        try:
+            yield
+        finally:
+            self.defer_errors = False
+            self.deferred_error = None
+            if self.device is not None:
+                self.device.clear_errors()
+                self.device.holds_errors = False
+
+    def reseed(self, seed: int) -> None:
+        """Give the compressors and the network other random numbers from now on."""
+        self.seed = seed
 
     def to_neighbors(
         self, compressor: Compressor, v: Agents, k: int, stream: int = 0, minus: Known | None = None, t: int = 0

@@ -132,20 +132,15 @@ def check_network(e: Experiment, method: Algorithm) -> None:
 
 
 def with_needed_form(e: Experiment, method: Any, graph: Graph) -> Any:
-    """Return LT-ADMM-CC in form D where edges fail, and any other method as it is. Forms B and C are refused there."""
-    if (e.network.delivers_all(method) and graph.changes is None) or method.name != "lt-admm-cc" or method.form == "D":
+    """Return the form of a method that it declares for failing edges, if the run has any."""
+    if graph.changes is not None:
+        return method.for_failing_edges(f"on {graph.name}, which changes from round to round,", "", e.published)
+    if e.network.delivers_all(method):
         return method
-    why = (
-        "on an unreliable network" if graph.changes is None else f"on {graph.name}, which changes from round to round,"
-    )
-    if method.form not in ("auto", "E") and not (method.form == "A" and e.published):
-        remedy = "" if graph.changes or e.network.sleep else ", or set network.retransmit = true"
-        raise ConfigError(
-            f'algorithm.form = "{method.form}" keeps one reference of x for all neighbors, and {why} they do not all '
-            f'get each message: give form = "D", or leave it out{remedy}'
-        )
-    log.info(f"{why} {method.label} takes form D, which has one message and one reference for each arc")
-    return replace(method, form="D")
+    remedy = ", or set network.retransmit = true"
+    if e.network.sleep:
+        remedy = ""
+    return method.for_failing_edges("on an unreliable network", remedy, e.published)
 
 
 def check_faults(e: Experiment, graph: Graph, placement: Array, ranks: int) -> None:

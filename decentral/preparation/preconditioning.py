@@ -133,11 +133,11 @@ def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -
     features = next(iter(rows.values())).X.shape[1]
     own_sums = {agent: own.sparse_sums() for agent, own in rows.items()}
     agents = ranks.gather(lambda: {agent: agent for agent in rows})
-    totals = {"rows": 0.0, "sums": np.zeros(features), "squares": np.zeros(features)}
+    totals: dict[str, Any] = {"rows": 0.0, "sums": np.zeros(features), "squares": np.zeros(features)}
     for of_agent in InBatches(ranks.gather, own_sums, agents, features):
         totals = {name: total + of_agent[name] for name, total in totals.items()}
-    mean = np.divide(totals["sums"], totals["rows"])
-    mean_square = np.divide(totals["squares"], totals["rows"])
+    mean = totals["sums"] / totals["rows"]
+    mean_square = totals["squares"] / totals["rows"]
     _require_finite(mean_square)
 
     columns = features - _has_intercept(e)

@@ -19,7 +19,8 @@ from decentral._compat.stored_graph import StoredGraph
 from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.run_length import ResolvedRun
-from decentral.autotune.resolve import COMPONENTS, kept_parameters, resolve
+from decentral.autotune.draft import COMPONENTS
+from decentral.autotune.resolve import kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
 from decentral.errors import ConfigError, DecentralError, Notice, Topic

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from decentral.algorithms.base import local_steps_of
-from decentral.autotune.step_sizes import SINGLE
+from decentral.autotune.constants import FIELDS
 from decentral.autotune.workload import MOST_COMPILED_STEPS
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
@@ -227,7 +227,7 @@ class CompleteRuns(Tuning):
 
     def _adapted(self, before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:
         """With local steps, let the other step sizes follow a new round as their automatic values do."""
-        others = [f"algorithm.{name}" for name in SINGLE]
+        others = [f"algorithm.{name}" for name in FIELDS]
         others = [path for path in others if path in self.study.user_attrs["start"]["steps"]]
         is_same_round = all(before.get(path) == after.get(path) for path in (STEP_SIZE, LOCAL_STEPS))
         if is_same_round or not others or (self.held | after).get(LOCAL_STEPS, 1) == 1:

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from decentral._compat import wrong_start
 from decentral.algorithms.base import freedoms
-from decentral.autotune.step_sizes import SINGLE
+from decentral.autotune.constants import FIELDS
 from decentral.errors import ConfigError, DecentralError, FormatError, need
 from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
@@ -274,7 +274,7 @@ class Tuning:
 
     def _searched_values(self, prepared: Setup) -> dict[str, Any]:
         """Return the initial value of each key that the search moves."""
-        names = ["step_size", *(name for name in SINGLE if self.base.algorithm.get(name) == "auto")]
+        names = ["step_size", *(name for name in FIELDS if self.base.algorithm.get(name) == "auto")]
         if self.base.published and not prepared.method.relaxed:
             names = [name for name in names if name != "relaxation"]
         steps = {f"algorithm.{name}": prepared.parameters.get(name) for name in names}

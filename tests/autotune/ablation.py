@@ -11,7 +11,8 @@ import math
 import sys
 from unittest import mock
 
-from decentral.autotune import checks, error_floor, step_sizes
+from decentral.autotune import checks, error_floor, strategies
+from decentral.autotune.candidate import NoValues
 from decentral.autotune.search import Search
 from decentral.preparation import cache
 from tests.autotune.cases import CASES, quantile, rounds_to_target
@@ -31,7 +32,7 @@ PHASES = {
     "shrink_for_graph": (checks, "flow_time", lambda search: math.inf),
     "balance": (error_floor, "balance", lambda search, surrogate, max_rounds: None),
     "damp_noise": (error_floor, "_damp_noise", lambda search, scale: scale),
-    "search": (step_sizes, "choose", lambda *arguments: None),
+    "search": (strategies, "search", lambda *arguments: NoValues.DIVERGED),
 }
 
 

@@ -7,7 +7,7 @@ import pytest
 
 import decentral
 from decentral import experiment
-from decentral.autotune import step_sizes, surrogate
+from decentral.autotune import strategies, surrogate
 from decentral.runner import Reason
 from decentral.runner.judging.course import Course
 from decentral.runner.judging.health import Cycle
@@ -33,11 +33,11 @@ def test_the_worst_error_of_the_surrogate_is_the_largest_of_its_rows(metric, ran
 
 @pytest.mark.parametrize("metric", ["grad_norm_sq_worst", "gap_worst"])
 def test_the_search_predicts_the_rounds_until_every_agent_reaches_the_target(metric, tmp_path, monkeypatch):
-    found, choose = [], step_sizes.choose
-    monkeypatch.setattr(step_sizes, "choose", lambda *args: found.append(choose(*args)) or found[-1])
+    found, choose = [], strategies.search
+    monkeypatch.setattr(strategies, "search", lambda *args: found.append(choose(*args)) or found[-1])
     outcome = decentral.run(parsed({metric: 2e-9}, out=str(tmp_path)))
     assert outcome.status == "target"
-    assert found[0][2] == pytest.approx(outcome.rounds, rel=0.3)
+    assert found[0].to_target == pytest.approx(outcome.rounds, rel=0.3)
 
 
 def test_a_method_with_an_error_floor_gets_every_agent_to_the_target(tmp_path):

@@ -7,6 +7,7 @@ import pytest
 
 import decentral
 from decentral.autotune import plan
+from decentral.autotune.candidate import Candidate
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.resolve import resolve
 from decentral.autotune.restarts import Searches
@@ -132,7 +133,7 @@ def test_ranks_choose_what_one_process_does_for_consensus():
 @pytest.mark.parametrize(("step_size", "attempts"), [(1e-9, 2), (0.1, 1)])
 def test_searched_values_that_leave_a_network_untrained_get_one_restart(step_size, attempts, monkeypatch, tmp_path):
     monkeypatch.setattr(
-        "decentral.autotune.climb.refine", lambda *_: ({"step_size": step_size, "mixing_step": 0.3}, True)
+        "decentral.autotune.climb.search", lambda *_: Candidate({"step_size": step_size, "mixing_step": 0.3})
     )
     monkeypatch.setattr("decentral.runner.judging.final_checks.REFINING_ROUNDS", 60)
     table = on_sorted_labels(name="choco-sgd", compressor="top-k:20").table() | {"out": str(tmp_path)}

@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import step_sizes
+from decentral.autotune import strategies
+from decentral.autotune.candidate import Candidate
 from decentral.autotune.plan import Goal, Place, Strategy, make_plan
 from decentral.cli.preview import preview
 from decentral.preparation import cache
@@ -80,7 +81,7 @@ def test_trials_that_end_before_a_pass_over_the_table_do_not_starve_the_step(tmp
 @pytest.mark.parametrize("step_size, restarts", [(6.0, True), (1e-7, False)])
 def test_a_stall_restarts_whatever_was_forecast_but_slow_progress_does_not(tmp_path, monkeypatch, step_size, restarts):
     monkeypatch.setattr(cache, "_last", cache.Cache())
-    monkeypatch.setattr(step_sizes, "choose", lambda *_: step_sizes.Candidate({"step_size": step_size}, 1e8))
+    monkeypatch.setattr(strategies, "search", lambda *_: Candidate({"step_size": step_size}, 1e8))
     keys = FLAT | {"l2": 0.01, "algorithm": "nids", "rounds": 1100, "every": 25, "out": str(tmp_path)}
     attempts = decentral.run(keys, try_remedies=False).record["attempts"]
     assert (attempts[0]["reason"] == "stalled") == restarts

@@ -10,7 +10,7 @@ import pytest
 
 import decentral
 from decentral import experiment, runner
-from decentral.autotune import constants, plan, step_sizes, surrogate, trial
+from decentral.autotune import constants, pattern, plan, surrogate, trial
 from decentral.autotune.compression import progress
 from decentral.autotune.forecast import crossing, forecast, grows
 from decentral.loop import Setup
@@ -109,8 +109,8 @@ def test_float32_runs_get_the_steps_of_float64() -> None:
 def test_when_formulas_stay(table: dict, why: str) -> None:
     e = parsed(algorithm=table, graph={"topology": "ring:8"}, rounds=299, **QUADRATIC)
     prepared = decentral.setup(e, optimum=False)
-    assert why in step_sizes.why_not(
-        dataclasses.replace(prepared, method=e.method()[0], facts=None), prepared.facts, {}
+    assert (
+        why in plan.make_plan(dataclasses.replace(prepared, method=e.method()[0], facts=None), prepared.facts, {}).why
     )
     tuned = e.method()[0].tuned(prepared.facts)
     assert {f.name: getattr(prepared.method, f.name) for f in dataclasses.fields(tuned)} == vars(tuned)
@@ -154,7 +154,7 @@ def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
 def test_a_search_keeps_to_its_budget(monkeypatch: pytest.MonkeyPatch, algorithm: dict, target: dict) -> None:
     """Without the budget, each of these searches would take seconds."""
     budgets = []
-    monkeypatch.setattr(step_sizes, "Budget", lambda seconds: budgets.append(trial.Budget(seconds)) or budgets[-1])
+    monkeypatch.setattr(pattern, "Budget", lambda seconds: budgets.append(trial.Budget(seconds)) or budgets[-1])
     table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:64"}}
     assert decentral.setup(parsed(algorithm=algorithm, target=target, **table), optimum=False).expected is not None
     assert len(budgets) <= 1 + ("estimator" in algorithm)  # After minibatches, the surrogate may get its own.

@@ -44,6 +44,7 @@ SERVED = {
     "decentral._compat.run_records": "decentral.storage",
     "decentral._compat.wrong_start": "decentral.storage",
     "decentral._compat.stored_graph": "decentral.preparation",
+    "decentral._compat.step_search": "decentral.autotune",
     "decentral._compat.uneven": "decentral.report",
     "decentral._compat.join_defaults": "decentral.torch",
     "decentral._compat.training_states": "decentral.torch",

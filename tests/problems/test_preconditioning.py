@@ -1,6 +1,5 @@
 """problem.precondition solves the user's objective on a table in its own units. scikit-learn and NumPy are the oracle."""
 
-import dataclasses
 import tracemalloc
 import warnings
 
@@ -15,7 +14,8 @@ from decentral import algorithms, kernels
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import preconditioning
-from decentral.problems.coordinates import Coordinates
+from tests.support import preconditioned
+from tests.support.preconditioned import FLAGSHIP, with_other_signs
 
 ROWS, L2 = 240, 0.01
 RANDOM = np.random.default_rng(0)
@@ -25,7 +25,10 @@ X = np.column_stack((AGE, AGE**2, RANDOM.lognormal(8, 0.5, ROWS), RANDOM.integer
 SCORE = (AGE - 50) / 20 + WARD[:, 0] + RANDOM.logistic(size=ROWS)
 AGENT = np.repeat([0, 1, 2, 3], [30, 90, 50, 70])
 LABELS = {"least-squares": 250 + SCORE, "logistic": (SCORE > 1).astype(int), "softmax": np.digitize(SCORE, [-1, 1])}
-FLAGSHIP = {"name": "lt-admm-cc", "estimator": "saga", "compressor": "quantize:8"}
+
+
+def assert_same_coefficients(got, right, features=X, **keys):
+    preconditioned.assert_same_coefficients(got, right, features, **keys)
 
 
 def job(folder, name="logistic", data=None, problem=None, **keys):
@@ -46,11 +49,6 @@ def peer(name, features=X, l2=L2, **keys):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         return model.fit(features, LABELS[name])
-
-
-def assert_same_coefficients(got, right, features=X, tolerance=1e-5):
-    sizes = np.maximum(features.std(axis=0), 0.1)
-    assert np.linalg.norm((got - right) * sizes) < tolerance * np.linalg.norm(right * sizes)
 
 
 @pytest.mark.parametrize("name", LABELS)
@@ -134,17 +132,6 @@ def test_the_start_and_the_test_rows_are_in_the_users_units(tmp_path):
     trace = fit(tmp_path, data={"test": str(tmp_path / "test.npz")}, **keys).trace
     assert trace["grad_norm_sq"][0] < 1e-18
     assert trace["test_loss"][0] == pytest.approx(log_loss(LABELS["logistic"][:100], theirs.predict_proba(X[:100])))
-
-
-def with_other_signs(monkeypatch):
-    """Another processor may give eigenvectors with other signs."""
-    original = Coordinates.of
-
-    def flipped(*arguments):
-        found = original(*arguments)
-        return dataclasses.replace(found, basis=-found.basis, inverse=-found.inverse)
-
-    monkeypatch.setattr(Coordinates, "of", flipped)
 
 
 def test_a_resume_keeps_its_coordinates(tmp_path, monkeypatch):

@@ -11,7 +11,7 @@ import decentral
 from decentral import kernels
 from decentral.errors import RunWarning
 from decentral.linear_model import LogisticRegression, Ridge
-from tests.problems.test_preconditioning import FLAGSHIP, assert_same_coefficients, with_other_signs
+from tests.support.preconditioned import FLAGSHIP, assert_same_coefficients, with_other_signs
 
 ROWS, LEVELS, L2 = 400, 150, 0.005
 RANDOM = np.random.default_rng(0)

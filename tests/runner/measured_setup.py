@@ -12,8 +12,8 @@ from unittest.mock import patch
 import numpy as np
 
 import decentral
-from decentral.autotune.restarts import Candidate
-from decentral.autotune.step_sizes import choose
+from decentral.autotune.candidate import Candidate
+from decentral.autotune.strategies import search
 from decentral.neighborhood.ranks import Ranks
 
 ranks = Ranks.start()
@@ -42,17 +42,17 @@ def socket_bytes():
 
 
 def search_in_vain(step_size, *arguments):
-    choose(*arguments)
-    return {"step_size": step_size}, 50.0, None
+    search(*arguments)
+    return Candidate({"step_size": step_size}, 50.0)
 
 
 def measure(name, *runs, steps=()):
     """`runs` are the keys of each call, which resumes the one before. `steps` are the step sizes of the attempts."""
     with ExitStack() as stack:
         if steps:
-            stack.enter_context(patch("decentral.autotune.step_sizes.choose", partial(search_in_vain, steps[0])))
+            stack.enter_context(patch("decentral.autotune.strategies.search", partial(search_in_vain, steps[0])))
             ladder = [Candidate({"step_size": size}, 50.0) for size in steps]
-            stack.enter_context(patch("decentral.autotune.resolve.candidates", lambda *_: iter(ladder)))
+            stack.enter_context(patch("decentral.autotune.draft.candidates", lambda *_: iter(ladder)))
             stack.enter_context(patch("decentral.autotune.plan.MAX_RESTARTS", len(steps) - 1))
         before = socket_bytes()
         for k, keys in enumerate(runs):

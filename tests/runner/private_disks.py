@@ -18,7 +18,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune.restarts import Candidate
+from decentral.autotune.candidate import Candidate
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.progress import Silent
@@ -305,8 +305,8 @@ def best_attempt():
     keys["data"] = {"name": "breast-cancer", "split": "sorted"}
     ladder = [Candidate({"step_size": size}, 50.0) for size in (8.0, 1e9)]
     with (
-        patch("decentral.autotune.step_sizes.choose", lambda *_: ({"step_size": 8.0}, 50.0, None)),
-        patch("decentral.autotune.resolve.candidates", lambda *_: iter(ladder)),
+        patch("decentral.autotune.strategies.search", lambda *_: Candidate({"step_size": 8.0}, 50.0, None)),
+        patch("decentral.autotune.draft.candidates", lambda *_: iter(ladder)),
         patch("decentral.autotune.plan.MAX_RESTARTS", 1),
     ):
         outcome = run(keys=keys)

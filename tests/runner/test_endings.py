@@ -8,8 +8,8 @@ import pytest
 
 import decentral
 from decentral import runner
-from decentral.autotune import resolve
-from decentral.autotune.restarts import Candidate
+from decentral.autotune import draft
+from decentral.autotune.candidate import Candidate
 from decentral.errors import RunWarning
 from decentral.experiment import parse
 from decentral.runner.judging import findings, health
@@ -52,9 +52,11 @@ def worst(models):
 
 def ladder(monkeypatch, *step_sizes):
     """Make these the step sizes of the attempts."""
-    monkeypatch.setattr("decentral.autotune.step_sizes.choose", lambda *_: ({"step_size": step_sizes[0]}, 50.0, None))
+    monkeypatch.setattr(
+        "decentral.autotune.strategies.search", lambda *_: Candidate({"step_size": step_sizes[0]}, 50.0, None)
+    )
     candidates = [Candidate({"step_size": size}, 50.0) for size in step_sizes]
-    monkeypatch.setattr(resolve, "candidates", lambda *_: iter(candidates))
+    monkeypatch.setattr(draft, "candidates", lambda *_: iter(candidates))
     monkeypatch.setattr("decentral.autotune.plan.MAX_RESTARTS", len(step_sizes) - 1)
     monkeypatch.setattr("decentral.preparation.cache._last", decentral.preparation.cache.Cache())
 

@@ -6,6 +6,7 @@ import pytest
 import decentral
 from decentral import algorithms
 from decentral.algorithms.lt_admm_cc import LTADMMCC
+from decentral.autotune.candidate import NoValues
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.running.heartbeat import Heartbeat
 from decentral.transport import fragments
@@ -21,7 +22,7 @@ GOSSIP = [name for name in algorithms.NAMES if not algorithms.load(name).common 
 @pytest.fixture(autouse=True)
 def no_search(monkeypatch):
     """The formulas for the step sizes suffice, and take no time."""
-    monkeypatch.setattr("decentral.autotune.step_sizes.choose", lambda *_: None)
+    monkeypatch.setattr("decentral.autotune.strategies.search", lambda *_: NoValues.DIVERGED)
 
 
 @pytest.fixture

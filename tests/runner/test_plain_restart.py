@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 import decentral
-from decentral.autotune.step_sizes import Candidate
+from decentral.autotune.candidate import Candidate
 from decentral.runner.running import attempt
 from tests.compat.stored_examples import Stopped
 

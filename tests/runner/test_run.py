@@ -17,7 +17,6 @@ import numpy as np
 import pytest
 
 from decentral import experiment, host, runner
-from decentral.autotune import step_sizes
 from decentral.cli import printing
 from decentral.data import partition
 from decentral.errors import ConfigError
@@ -30,12 +29,6 @@ from decentral.storage.records import COLUMNS
 from tests.commands import Command
 
 pytestmark = pytest.mark.core
-
-
-@pytest.fixture(autouse=True)
-def formulas(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Steps come from formulas at once. The search for better ones has tests of its own."""
-    monkeypatch.setattr(step_sizes, "why_not", lambda *_: "it takes a second")
 
 
 def trace(folder: Path) -> list[dict[str, float]]:

@@ -6,7 +6,9 @@ import pytest
 @pytest.fixture
 def no_search(monkeypatch):
     """Give every "auto" of a convex run the value of its formula."""
-    monkeypatch.setattr("decentral.autotune.restarts.Searches.first", lambda self: None)
+    from decentral.autotune.candidate import NoValues
+
+    monkeypatch.setattr("decentral.autotune.restarts.Searches.first", lambda self: NoValues.NO_TRIALS)
 
 
 @pytest.fixture
