@@ -55,7 +55,8 @@ def scale_for_graph(search: Search, flow: float) -> float:
     if search.bound is not None and ratio > GRAPH_BOUND:  # the rounds that noise adds are not due to the graph
         rounds = search.bound.score(search.scale, search.factors).rounds
         ratio = min(ratio, rounds * search.scale / flow) if rounds < math.inf else 0.0
-    if search.bound is None and search.horizon * search.facts.gap < c.MIXING_TIMES:  # the slowest mode barely shows
+    if search.bound is None and search.horizon * search.facts.gap < c.MIXING_TIMES:
+        # Such trials barely show the slowest mode, so they understate the ratio. Without this, long paths miss their target.
         ratio = min(ratio**3, 2 * ratio)
     if max(c.SHORT_HORIZON, search.horizon / c.HOLD) < search.rounds < math.inf and ratio > GRAPH_BOUND:
         return float(search.scale / ratio**0.5)

@@ -8,9 +8,6 @@ The sum is the gradient flow on the surrogate: λ_j are the eigenvalues of its H
 eigenvector j, and p is the flow time per round at scale 1.
 The floor b(s) is measured by trials that start at the optimum: they drift up to it far sooner than a trial from zero
 falls to it. Between these trials b is a power of s.
-
-A method that compresses its models, not their differences, adds the same noise in each round at any scale. Larger step
-sizes damp that noise, so they are tried first, and kept if they bring the error near the target.
 """
 
 from __future__ import annotations
@@ -31,8 +28,6 @@ FLOOR_MARGIN = 0.85
 """The share of the floor that a trial from the optimum is assumed to show."""
 STABILITY_MARGIN = 0.85
 """The factor by which the best scale of the short trials is reduced, because it may be marginally unstable."""
-NEAR_TARGET = 4
-"""If the typical error is at most this multiple of the target, noise occasionally takes it below the target."""
 FLOOR_TRIALS = 4
 """The most trials from the optimum; a power law interpolates between them."""
 TINY_STEP = 300
@@ -46,9 +41,6 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> tuple[float, 
     given = getattr(search.method, "step_size", "auto") != "auto"
     times, flow, pace = _gradient_flow(search, surrogate, given)
     scale = search.scale * (1.0 if given else STABILITY_MARGIN)
-    if search.compressed and not given and (larger := _damp_noise(search, scale)) > scale:
-        rounds = np.interp(-trials.level / 2, -flow, times) / (pace * larger)
-        return larger, float(np.clip(rounds, 1, max_rounds))
     scales = scale * 2.0 ** (-np.arange(1 if given else 160) / 8)
     measured: dict[float, float] = {}  # log s -> log b
     may_grow = not given
@@ -130,26 +122,3 @@ def _interpolate(measured: dict[float, float], scales: Array) -> Array:
     return np.exp(
         np.interp(np.log(scales), log_scales, log_floors) + power * np.minimum(np.log(scales) - log_scales[0], 0.0)
     )
-
-
-def _damp_noise(search: Search, scale: float) -> float:
-    """Double the scale while that lowers the error of trials from the optimum.
-
-    Return the scale unchanged if compression alone does not move x̄, or if no scale brings the error near the target.
-    """
-    trials, factors = search.trials, search.factors
-    first, *_, last = trials.run(search.tuned(scale / TINY_STEP, factors), 4, start=trials.optimum)
-    if not trials.level / 10 < last.error - 2 * first.error < 100 * trials.level:
-        return scale
-    horizon = int(np.clip(trials.affordable / 6, c.WARM_UP / 2, c.LONG_HORIZON))
-
-    def log_error(scale: float) -> float:
-        trace = list(trials.run(search.tuned(scale, factors), horizon, start=trials.optimum))
-        if trace[-1].k != horizon:
-            return math.inf
-        return float(np.log([point.error for point in trace if 4 * point.k > horizon]).mean())
-
-    best, least = scale, log_error(scale)
-    while (doubled := log_error(2 * best)) < least:
-        best, least = 2 * best, doubled
-    return best if least < math.log(NEAR_TARGET * trials.level) else scale

@@ -13,9 +13,8 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.base import PLAIN, UNRELAXED, compressor_of, is_auto
+from decentral.algorithms.base import PLAIN, compressor_of, is_auto
 from decentral.autotune import constants as c
-from decentral.autotune.forecast import grows
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method
 from decentral.autotune.score import RoundsNeeded, score
@@ -24,19 +23,10 @@ from decentral.errors import DecentralError
 
 Factors = dict[str, float]
 """Multipliers of single fields, by name."""
-SNAPSHOT_EPOCHS = 5
-"""Epochs after which nearly every agent of L-SVRG has renewed its first snapshot."""
 CEILING_OVERSHOOT = 1.4
 """A move that exceeds a ceiling by at most this factor is clipped to it. Being below √2, it rejects moves up from a ceiling."""
-UNMIXED_GAIN = 0.62
-"""The same fraction for raising a field in a trial shorter than the mixing time, where an unstable mode may not show yet.
-
-It does not apply to a target for the worst agent, whose error shows every mode of the disagreement.
-"""
 TIE = 1.1
 """A move of a field that raises the rounds by at most this factor is also tried with a larger scale, which it may stabilize."""
-SLOW_GAP = 1e-3
-"""The spectral gap below which many scales score alike, so a far smaller one is tried too."""
 LADDER = ((1.0, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4.0, 0.0), (16.0, 0.0))
 """Fallbacks without compression: a divisor of the scale, and an exponent that takes the fields back to the formulas."""
 FORECAST_MISS, SURROGATE_MISS = 1.5, 1.3
@@ -168,7 +158,7 @@ class Search:
         lower_bound = 0.0 if self.bound is None or limit < self.horizon else self.bound.score(scale, factors).rounds
         if lower_bound >= limit:
             return RoundsNeeded(lower_bound, {})
-        rounds, forecasts, trace = score(
+        rounds, forecasts, _ = score(
             self.trials,
             method,
             self.horizon,
@@ -179,23 +169,7 @@ class Search:
         )
         if rounds < math.inf:
             self.tried.append(open_values(self.method, method))
-        if (
-            lower_bound
-            and scale <= c.FIRST_SCALE
-            and self._stale_snapshots()
-            and trace[-1].k >= c.WARM_UP
-            and not grows(list(trace))
-        ):
-            rounds = min(rounds, 2 * lower_bound)
         return RoundsNeeded(rounds if rounds <= self.horizon else max(rounds, lower_bound), forecasts)
-
-    def _stale_snapshots(self) -> bool:
-        """Whether a trial may end before all agents have renewed their first snapshot.
-
-        Until then the error of L-SVRG stays level, which says nothing against the step sizes of the formulas.
-        """
-        facts = self.facts
-        return facts.estimator == "l-svrg" and self.horizon * facts.batch < SNAPSHOT_EPOCHS * facts.samples
 
     def accept(self, scale: float, factors: Factors, gain: float = c.SCALE_GAIN) -> bool:
         """Move to a candidate if it needs less than `gain` times the best rounds. Each candidate runs only once."""
@@ -224,14 +198,6 @@ class Search:
             if self.accept(scale, factors):
                 return True
         return False
-
-    def drop_over_relaxation(self) -> None:
-        """Try the best candidate with the fields that over-relax it lowered to their usual values."""
-        method = self.tuned(self.scale, self.factors)
-        for name, usual in UNRELAXED.items():
-            if name in self.fields and getattr(method, name) > usual:
-                factor = self.factors.get(name, 1.0) * usual / getattr(method, name)
-                self.accept(self.scale, self.factors | {name: factor})
 
     def ladder(self) -> list[tuple[float, Factors]]:
         """The best candidate, followed by ever more conservative ones."""
@@ -307,10 +273,7 @@ class Search:
             reachable = self.trials.metric and self.rounds < c.MAX_HORIZON
             horizon = min(affordable / candidates, c.MAX_HORIZON if reachable else c.LONG_HORIZON)
         if horizon > 1.5 * self.horizon and c.HOLD * self.rounds + c.WARM_UP > self.horizon and self.rescore(horizon):
-            self.poll_scale(0.5)
-            if self.facts.gap < SLOW_GAP:
-                self.accept(self.scale / 16, self.factors, 0.8)
-            self.poll_scale(2.0, 0.5)
+            self.poll_scale(0.5, 2.0, 0.5)
 
     def poll_fields(self) -> None:
         """Poll each field by 2, then the scale by √2 and ⁴√2, then each field by √2."""
@@ -324,33 +287,33 @@ class Search:
                 while self._fine_move(name, ratio):
                     pass
 
-    def _gain(self, ratio: float) -> float:
-        """Return the `gain` of `accept` for multiplying a field by this ratio."""
-        unmixed = self.rounds > 2 * self.horizon and self.horizon * self.facts.gap < c.MIXING_TIMES
-        if ratio > 1 and unmixed and not (self.compressed or self.method.floor or self.trials.worst):
-            return UNMIXED_GAIN
-        return c.CLEAR_GAIN if self.trials.sampled else c.FIELD_GAIN
+    @property
+    def _field_gain(self) -> float:
+        """The `gain` of `accept` for a move of a field. With minibatches, noise could explain a small one."""
+        if self.trials.sampled:
+            return c.CLEAR_GAIN
+        return c.FIELD_GAIN
 
     def _coarse_move(self, name: str, ratio: float) -> bool:
         """Try a field times `ratio`, also at half the scale if that diverges, and otherwise at twice the scale."""
         scale, factors = self.scale, self.factors | {name: self.factors.get(name, 1.0) * ratio}
-        moved = self.accept(scale, factors, self._gain(ratio))
+        moved = self.accept(scale, factors, self._field_gain)
         if not moved and self.rounds < math.inf and math.isclose(self._last, self.rounds, rel_tol=1e-6):
             self.fields.remove(name)  # the method does not use it
             return False
         tied = self.compressed and self._last < TIE * self.rounds
         others = (0.5,) if self._last == math.inf else (2.0, 0.5) if tied else (2.0,)
-        return any(self.accept(scale * other, factors, self._gain(ratio)) for other in others) or moved
+        return any(self.accept(scale * other, factors, self._field_gain) for other in others) or moved
 
     def _fine_move(self, name: str, ratio: float) -> bool:
-        """Try a field times `ratio`. If that ties, follow the stability limit by moving field and scale together."""
+        """Try a field times `ratio`. If that ties, move field and scale together, since the best values lie along the stability limit."""
         scale, factors = self.scale, self.factors | {name: self.factors.get(name, 1.0) * ratio}
         up = 2**0.25
-        if self.accept(scale, factors, self._gain(ratio)):
+        if self.accept(scale, factors, self._field_gain):
             return True
         if self.biased or self._last > TIE * self.rounds:
             return False
-        if not self.accept(scale * up, factors, min(c.CLEAR_GAIN, self._gain(ratio))):
+        if not self.accept(scale * up, factors, c.CLEAR_GAIN):
             return False
         self.poll_scale(up)
         while self.accept(self.scale * up, factors | {name: self.factors[name] * ratio**0.5}, c.CLEAR_GAIN):
@@ -375,7 +338,6 @@ class Search:
                 if not self.compressed:
                     self.poll_scale(2**0.5)  # large step sizes start slowly, and may have been rejected too early
                 return
-            self.drop_over_relaxation()
             self.poll_scale(2**-0.25, 0.5, 2.0)
 
     def check_on_problem(self, real: Trials) -> None:

@@ -2,7 +2,7 @@
 
     python -m tests.autotune.ablation [PHASE ...]
 
-A phase is worth keeping if the 90th percentile of the ratio reaches 1.10 without it, or another run misses its target.
+A phase is worth keeping if some ratio reaches 1.10 without it, or another run misses its target.
 """
 
 from __future__ import annotations
@@ -24,14 +24,12 @@ PHASES = {
     "poll_fields": (Search, "poll_fields", lambda search: None),
     "fine_move": (Search, "_fine_move", lambda search, name, ratio: False),
     "bound": (Search, "bound", property(lambda search: None, lambda search, bound: None)),
-    # This phase acts in none of CASES. Case 20005 of `decentral bench steps` needs it.
-    "stale_snapshots": (Search, "_stale_snapshots", lambda search: False),
-    "confirm_forecast": (checks, "confirm_forecast", lambda search: None),
-    "check_on_problem": (checks, "check_on_problem", lambda search: None),
-    "shrink_for_noise": (checks, "shrink_for_noise", lambda search: None),
-    "shrink_for_graph": (checks, "flow_time", lambda search: math.inf),
-    "balance": (error_floor, "balance", lambda search, surrogate, max_rounds: None),
-    "damp_noise": (error_floor, "_damp_noise", lambda search, scale: scale),
+    "confirm_forecast": (Search, "confirm_forecast", lambda search: None),
+    "check_on_problem": (Search, "check_on_problem", lambda search, real: None),
+    # This phase gains little in CASES. Case 20000 of `decentral bench steps` needs it.
+    "scale_for_noise": (checks, "scale_for_noise", lambda search: search.scale),
+    "scale_for_graph": (checks, "flow_time", lambda search: math.inf),
+    "balance": (error_floor, "balance", lambda search, surrogate, max_rounds: (search.scale, search.rounds)),
     "search": (strategies, "search", lambda *arguments: NoValues.DIVERGED),
 }
 
