@@ -56,7 +56,7 @@ def scale_for_graph(search: Search, flow: float) -> float:
         rounds = search.bound.score(search.scale, search.factors).rounds
         ratio = min(ratio, rounds * search.scale / flow) if rounds < math.inf else 0.0
     if search.bound is None and search.horizon * search.facts.gap < c.MIXING_TIMES:
-        # Such trials barely show the slowest mode, so they understate the ratio. Without this, long paths miss their target.
+        # Such trials barely show the slowest mode, so they understate the ratio. Without this, a long ring misses its target.
         ratio = min(ratio**3, 2 * ratio)
     if max(c.SHORT_HORIZON, search.horizon / c.HOLD) < search.rounds < math.inf and ratio > GRAPH_BOUND:
         return float(search.scale / ratio**0.5)
