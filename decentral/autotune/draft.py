@@ -81,12 +81,10 @@ class Draft(Choice):
         keys = [one.name for one in fields(configured) if one.init]
         keys += ["estimator", *(f"estimator.{one.name}" for one in fields(estimator) if one.init)]
         self.origins = {key: origin_of(e, key) for key in keys}
-        if getattr(configured, "form", None) != getattr(
-            self.method, "form", None
-        ):  # See `Algorithm.for_failing_edges`.
-            self.origins["form"] = Origin(
-                Source.FORMULA, "the only form that tolerates lost messages and changing edges"
-            )
+        is_for_failing_edges = getattr(configured, "form", None) != getattr(self.method, "form", None)
+        if is_for_failing_edges:
+            why = "the only form that tolerates lost messages and changing edges"
+            self.origins["form"] = Origin(Source.FORMULA, why)
         if e.schedule.a:
             self.origins[STEP] = Origin(Source.GIVEN, "by schedule.a")
         self.settle(open_choices(self.method), Source.DEFAULT)

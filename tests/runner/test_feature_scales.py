@@ -43,8 +43,16 @@ BAD = {
     "offset": (X + np.array([0, 0, 0, 30]), {}, r"far from zero for their spread in X\[:, 3\] \(30"),
     "offset after maxabs": (X + 300, {"scale": "maxabs"}, "far from zero"),
     "rows of norm 1": (X * [1, 1, 1e4, 1e4], {"scale": "unit"}, r"far smaller in X\[:, [01]\]"),
-    "sparse large": (csr_array(THIN * [1, 1, 1e3, 1]), {}, r'large in X\[:, 2\].*Set data.scale = "maxabs"$'),
-    "sparse small": (csr_array(THIN * [1, 1e-4, 1, 1]), {}, r'smaller in X\[:, 1\].*Set data.scale = "maxabs"$'),
+    "sparse large": (
+        csr_array(THIN * [1, 1, 1e3, 1]),
+        {},
+        r'large in X\[:, 2\].*Set data.scale = "maxabs". Or set problem.prec',
+    ),
+    "sparse small": (
+        csr_array(THIN * [1, 1e-4, 1, 1]),
+        {},
+        r'smaller in X\[:, 1\].*Set data.scale = "maxabs". Or set problem.prec',
+    ),
     "sparse offset": (csr_array(np.c_[THIN, X[:, 0] + 2000]), {}, r"spread in X\[:, 4\].*Subtract the mean"),
 }
 
