@@ -86,6 +86,7 @@ class Algorithm(Protocol):
     - ``compressor`` is built from the configuration, and ``compress_down`` applies it to a server's reply too.
     - ``clients`` and ``cohort_rounds`` sample the agents.
     - ``gossip``, ``delay``, ``evaluate``, ``exchange``, ``weighted`` and ``weights`` mean what they do in the built-in methods.
+    - ``form`` is the field that `for_failing_edges` may change.
     - ``parts`` divides the model, but only in subclasses of DiLoCo and of LT-ADMM-CC with AdamW.
 
     A dataclass that does not derive from `Algorithm` is also accepted if it implements `tuned`, `check`, `init` and

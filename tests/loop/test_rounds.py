@@ -103,7 +103,7 @@ def test_methods_are_run_in_one_place() -> None:
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "round":
                 owner = ast.unparse(node.func.value)
-                if node.args and owner not in ("np", "super()") and not owner.startswith("recursion("):
+                if node.args and owner not in ("np", "super()") and not owner.endswith("._recursion"):
                     found.append(f"{path.name}: {ast.unparse(node)}")
     assert found == ["loop.py: method.round(state, k - setup.first, hood, gradients)"]
 
