@@ -32,7 +32,7 @@ HOMES = {
 
 
 LAYERS = {
-    "base": "errors logs host launcher roles registry _version _compat",
+    "base": "errors logs host launcher text_files roles registry _version _compat",
     "core": "kernels state random transport graph compressors neighborhood problems estimators algorithms loop",
     "configuration": "data storage kinds metrics networks experiment timing",
     "runs": "autotune self_check preparation runner",
@@ -190,7 +190,7 @@ def test_join_and_compress_do_not_import_each_other() -> None:
 
 
 def test_few_modules_at_the_top() -> None:
-    assert len(list((ROOT / "decentral").glob("*.py"))) <= 11
+    assert len(list((ROOT / "decentral").glob("*.py"))) <= 12
 
 
 def test_topologies_is_imported_in_one_place() -> None:
