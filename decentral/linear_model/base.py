@@ -16,7 +16,7 @@ import numpy as np
 
 from decentral import algorithms, logs
 from decentral.data import typed_columns
-from decentral.errors import EstimatorError, RunWarning
+from decentral.errors import EstimatorError, RunWarning, counted
 from decentral.experiment.graphs import topologies
 from decentral.linear_model import communicators, frames, messages, pooling, samples, solver
 from decentral.linear_model.pooling import Share, on_each
@@ -28,6 +28,7 @@ from decentral.state import Array
 AGENTS = 4
 """The size of a graph without one, such as "ring", in a single process."""
 COMPRESSOR = "quantize:8"
+FEWEST_ROWS = 3
 TOLERANCE = 1e-7
 WIDE_TOLERANCE = 1e-4
 """The factor on `tol` if the columns outnumber the rows. Only the penalty then determines some coefficients."""
@@ -57,6 +58,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
     tol: float
     max_iter: int | None
     standardize: bool
+    fewest_rows: int
     graph: Any
     algorithm: str | dict[str, Any]
     compressor: str | dict[str, Any]
@@ -120,6 +122,8 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             raise EstimatorError(f"tol = {self.tol!r}: give a finite number, at least 0")
         if self.max_iter is not None and (not isinstance(self.max_iter, Integral) or self.max_iter < 1):
             raise EstimatorError(f"max_iter = {self.max_iter!r}: give a number of rounds, at least 1, or None")
+        if not isinstance(self.fewest_rows, Integral) or self.fewest_rows < 1:
+            raise EstimatorError(f"fewest_rows = {self.fewest_rows!r}: give a whole number, at least 1")
         if self.standardize and not self.fit_intercept:
             raise EstimatorError("standardize=True centers the columns, and so needs fit_intercept=True")
         is_seed = isinstance(self.random_state, Integral) and 0 <= self.random_state < 2**32
@@ -134,6 +138,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         count = table.shape[0]
         targets = on_each(ranks, lambda: samples.targets(y, count))
         weights = on_each(ranks, lambda: samples.weights(sample_weight, count))
+        self._require_enough_rows(Rows(table, targets, weights), ranks)
         if any(ranks.all_gather(weights is not None)):
             if weights is None:
                 weights = np.ones(count)
@@ -141,6 +146,20 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
                 raise EstimatorError("sample_weight is zero in all rows: give some a positive weight")
         share = pooling.share_of(table, ranks)
         return share, Rows(share.X, targets, weights)
+
+    def _require_enough_rows(self, rows: Rows, ranks: Ranks) -> None:
+        """Refuse a rank whose sums would reveal its rows. COLLECTIVE."""
+
+        def check() -> None:
+            count = rows.count or len(rows.y)
+            if count < self.fewest_rows:
+                raise EstimatorError(
+                    f"X has {counted(count, 'row')} with a weight above 0, and fewest_rows = {self.fewest_rows}: the sums "
+                    f"that this rank sends would reveal them. Give it more rows, or set fewest_rows={count}"
+                )
+
+        if ranks.size > 1:
+            on_each(ranks, check)
 
     def _solve(self, fit: Fit, share: Share, rows: Rows, problem: str, penalty: float) -> Solution:
         """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""

@@ -10,7 +10,7 @@ import numpy as np
 
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
-from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, LinearEstimator
 from decentral.linear_model.classes import weighted_classes
 from decentral.linear_model.scikit_learn import ClassifierMixin
 from decentral.linear_model.solver import Rows
@@ -44,6 +44,8 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         standardize: Whether the penalty applies to columns with mean 0 and variance 1 on the rows of all ranks.
             Use it in place of a `StandardScaler`, which would scale each rank by its own rows.
             Weights do not enter these statistics. `coef_` is in the units of the original columns in either case.
+        fewest_rows: On several ranks, a rank with fewer rows is refused, because its sums would reveal them.
+            Rows with the weight 0 do not count.
         graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
             agents in a single process.
         algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is
@@ -88,6 +90,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         n_jobs: int | None = None,
         verbose: int = 0,
         standardize: bool = False,
+        fewest_rows: int = FEWEST_ROWS,
         graph: Any = "ring",
         algorithm: str | dict[str, Any] = "lt-admm-cc",
         compressor: str | dict[str, Any] = COMPRESSOR,
@@ -105,6 +108,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self.n_jobs = n_jobs
         self.verbose = verbose
         self.standardize = standardize
+        self.fewest_rows = fewest_rows
         self.graph = graph
         self.algorithm = algorithm
         self.compressor = compressor
@@ -128,6 +132,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             share, given = self._arguments(X, y, sample_weight, ranks)
             labels = pooling.on_each(ranks, lambda: samples.labels(given.y))
             classes, rows = weighted_classes(Rows(given.X, labels, given.weights), self.class_weight, ranks)
+            self._require_enough_rows(rows, ranks)
             problem = "softmax"
             if len(classes) == 2:
                 problem = "logistic"

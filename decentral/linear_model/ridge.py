@@ -10,7 +10,7 @@ import numpy as np
 
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
-from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, LinearEstimator
 from decentral.linear_model.scikit_learn import RegressorMixin
 from decentral.linear_model.solver import Rows
 from decentral.state import Array
@@ -50,6 +50,7 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         random_state: Any = None,
         solver: str = "auto",
         standardize: bool = False,
+        fewest_rows: int = FEWEST_ROWS,
         graph: Any = "ring",
         algorithm: str | dict[str, Any] = "lt-admm-cc",
         compressor: str | dict[str, Any] = COMPRESSOR,
@@ -63,6 +64,7 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         self.random_state = random_state
         self.solver = solver
         self.standardize = standardize
+        self.fewest_rows = fewest_rows
         self.graph = graph
         self.algorithm = algorithm
         self.compressor = compressor

@@ -40,6 +40,13 @@ class Rows:
     y: Array
     weights: Array | None
 
+    @property
+    def count(self) -> int:
+        """The number of rows whose weight is not 0."""
+        if self.weights is None:
+            return len(self.y)
+        return int(np.count_nonzero(self.weights))
+
     def without_zero_weights(self) -> Rows:
         """A rank must keep some row, even if none counts."""
         if self.weights is None or self.weights.all() or not self.weights.any():
@@ -128,7 +135,7 @@ def _raise_if_interrupted(outcome: Outcome) -> None:
 def _read_solution(outcome: Outcome) -> dict[str, Any]:
     """Return the fields of a `Solution`, on rank 0."""
     if outcome.status == "failed":
-        raise EstimatorError(messages.no_folder(tempfile.gettempdir()))
+        raise EstimatorError(f"the fit has failed in round {outcome.rounds}: {outcome.why}")
     if outcome.status not in ("target", "finished"):
         raise EstimatorError(f"the fit has diverged in round {outcome.rounds}: choose another algorithm or compressor")
     model = coefficients(outcome)

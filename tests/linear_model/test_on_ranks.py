@@ -113,3 +113,14 @@ def test_a_grid_search_must_choose_on_all_ranks_together(world):
     assert advice in SAME_CHOICE
     search.set_params(refit=eval(advice, {"MPI": MPI, "y": y})).fit(X, y)
     assert search.best_params_ == {"C": 1.0}
+
+
+@pytest.mark.parametrize("estimator", [LogisticRegression, Ridge])
+def test_a_rank_with_too_few_rows_is_refused(world, estimator):
+    X = np.random.default_rng(world.rank).normal(size=(3 if world.rank else 30, 2))
+    y = np.arange(len(X)) % 2
+    estimator(tol=1e-2).fit(X, y)
+    for arguments in ((X[1:], y[1:]), (X, y, np.arange(len(X)))):
+        with pytest.raises(ValueError, match="X has 2 rows .* set fewest_rows=2"):
+            estimator().fit(*arguments)
+        estimator(tol=1e-2, fewest_rows=2).fit(*arguments)

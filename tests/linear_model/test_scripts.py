@@ -1,6 +1,7 @@
 """What a script written for scikit-learn expects of the estimators: its parameters, its copies, its warnings."""
 
 import copy
+import errno
 import pickle
 import re
 import tempfile
@@ -178,3 +179,12 @@ def test_a_rank_that_leaves_before_a_fit_ends_the_job():
 def test_a_worker_of_a_rank_is_refused():
     status, _, err = mpirun(2, "-c", FIT + IN_WORKER)
     assert status != 0 and "leave n_jobs unset" in err, err
+
+
+def test_a_failed_run_reports_its_own_cause(monkeypatch):
+    def fail(*arguments):
+        raise OSError(errno.EDQUOT, "Disk quota exceeded")
+
+    monkeypatch.setattr("decentral.storage.recorder.save_arrays", fail)
+    with pytest.raises(ValueError, match="has failed.*Disk quota exceeded"):
+        Ridge(tol=1e-2).fit(X, CLASSES)
