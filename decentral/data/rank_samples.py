@@ -26,6 +26,7 @@ KEYS = (
     "sparse",
     "test",
     "weighting",
+    "fewest_rows",
     sample_weights.KEY,
     *data_frames.KEYS,
 )
@@ -41,6 +42,9 @@ class RankSamples:
     X: Any
     y: Any = None
     weights: Any = None
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "X", data_frames.as_pandas(self.X))
 
     def read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None = None) -> Raw:
         """Read the samples of the agent with this name, by the keys of the table [data]. Raises DataError."""

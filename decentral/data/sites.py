@@ -46,10 +46,12 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
 from decentral.data.table import as_list, folded
-from decentral.errors import DataError, Notice, Topic, listed, unknown, unknown_key
+from decentral.errors import DataError, Notice, Topic, counted, listed, unknown, unknown_key
 from decentral.logs import byte_text
 from decentral.state import Array
 
+FEWEST_ROWS = 3
+"""The default of data.fewest_rows. The mean of one row is that row, and the mean and variance of two reveal both."""
 READ = ("label", "group", "drop", "missing", "regression", "size", "categorical", "header", "sheet", "reader")
 """The keys of [data] that go to the reader of each file."""
 KEYS = (
@@ -64,6 +66,7 @@ KEYS = (
     "weighting",
     "adopt",
     "fallback",
+    "fewest_rows",
     sample_weights.KEY,
 )
 REFUSED = {
@@ -101,6 +104,9 @@ def check(table: Mapping[str, Any]) -> None:
     for key, value in table.items():
         if key in ("sparse", "regression") and not isinstance(value, bool):
             raise DataError(f"data.{key} = {value!r}: give true or false")
+    fewest_rows = table.get("fewest_rows", FEWEST_ROWS)
+    if isinstance(fewest_rows, bool) or not isinstance(fewest_rows, int) or fewest_rows < 1:
+        raise DataError(f"data.fewest_rows = {fewest_rows!r}: give a whole number, at least 1")
     check_intercept(table.get("intercept", False))
     if table.get("scale", "none") not in SCALES:
         raise DataError(unknown("data.scale", table["scale"], SCALES))
@@ -139,6 +145,7 @@ def load(
     seed: int = 0,
     numbers: bool = False,
     needs_dense: str = "",
+    has_other_ranks: bool = False,
 ) -> tuple[Dataset, Shares]:
     """Read the file of each local agent (a site). The call is collective, and raises DataError on all ranks.
 
@@ -151,9 +158,11 @@ def load(
         gather: A function that calls its argument on every rank, and returns the summaries of all sites.
         numbers: Whether the problem treats labels as numbers, so that the sites need not share their distinct labels.
         needs_dense: The name of something that needs dense samples, or "". If it is given, sparse ones are converted.
+        has_other_ranks: Whether the summaries leave this process. Only then does data.fewest_rows apply.
     """
     scale = table.get("scale", "none")
-    sites = {agent: Site(table, names, agent) for agent in own}
+    fewest_rows = table.get("fewest_rows", FEWEST_ROWS) if has_other_ranks else 1
+    sites = {agent: Site(table, names, agent, fewest_rows) for agent in own}
 
     def each(step: Callable[[Site], Summary]) -> Summarize:
         return lambda: {agent: {"path": site.path} | step(site) for agent, site in sites.items()}
@@ -326,8 +335,9 @@ class Site:
 
     raw: Raw
 
-    def __init__(self, table: Mapping[str, Any], names: Mapping[int, str], agent: int):
+    def __init__(self, table: Mapping[str, Any], names: Mapping[int, str], agent: int, fewest_rows: int):
         self.table, self.names, self.agent = table, names, agent
+        self.fewest_rows = fewest_rows
         if is_per_rank(table):
             self.path = rank_samples.name_of_share(names[agent])
         else:
@@ -335,6 +345,7 @@ class Site:
 
     def read(self) -> Summary:
         self.raw = raw = self._read_own_rows()
+        self._require_enough_rows(len(raw.labels) - raw.held)
         encoded = [c for c in raw.inputs if "values" in c and not agreement.is_empty(c)]
         return {
             "rows": len(raw.labels),
@@ -343,6 +354,13 @@ class Site:
             "named": bool(raw.columns),
             "columns": self._header(),
         }
+
+    def _require_enough_rows(self, count: int) -> None:
+        if count < self.fewest_rows:
+            raise DataError(
+                f"{self.path} has {counted(count, 'row')} for training, and data.fewest_rows = {self.fewest_rows}: the "
+                f"sums that this site sends would reveal so few rows. Give it more rows, or set data.fewest_rows = {count}"
+            )
 
     def _header(self) -> list[str]:
         """Return the names of the feature columns, also of a frame that numbers them."""
@@ -524,6 +542,7 @@ class Site:
             self.train, self.held = _held_out(keep, len(self.y), count, (seed + self.agent) % 2**64)
         elif isinstance(test, str) and not is_pattern(test):  # all sites have this file, and each takes a part
             self.held = np.array_split(self.held, len(self.names))[[*self.names].index(self.agent)]
+        self._require_enough_rows(len(self.train))
         counts = np.bincount(index[self.train], minlength=len(classes)).tolist() if classes else []
         return {
             "rows": len(self.train),

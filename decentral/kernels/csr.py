@@ -24,6 +24,9 @@ def canonical(X: Any) -> Sparse:
 
     if not is_sparse(X):
         X = np.asarray(X)
+    elif X.dtype == np.bool_:
+        X = X.tocsr(copy=True)
+        X.sum_duplicates()  # True and True is True.
     if X.dtype != np.float64:
         X = X.astype(np.float64)  # before duplicates are added, which may overflow
     X = csr_array(X)

@@ -118,7 +118,7 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
         hosts = ranks.hosts()
         moved = table.agents[(readers == ranks.rank) & (readers != table.ranks)].tolist()
         ranks.together(lambda: _check_moved(table, moved, names, hosts[ranks.rank]))
-        dataset, shares = sites.load(table, names, mine, ranks.gather, e.seed, numbers, needs_dense(e))
+        dataset, shares = sites.load(table, names, mine, ranks.gather, e.seed, numbers, needs_dense(e), ranks.size > 1)
         notes = (*dataset.notes, *_notes_on_files(e, ranks, [*names.values()]), *notes_on_keys(e, dataset))
         holders = [
             duplicates.Site(names[agent], hosts[rank], table.by_agent[agent]["training"])
