@@ -8,19 +8,19 @@ import math
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from numbers import Integral, Real
-from typing import Any, ClassVar, Self
+from typing import Any, Self
 
 import numpy as np
 
 from decentral import algorithms, logs
-from decentral.data import typed_columns
+from decentral.data import agreement, typed_columns
 from decentral.errors import EstimatorError, RunWarning, counted
 from decentral.experiment.graphs import topologies
-from decentral.linear_model import communicators, frames, messages, pooling, samples, solver
+from decentral.linear_model import callers, communicators, copies, frames, messages, pooling, samples, solver
 from decentral.linear_model.pooling import Share, on_each
-from decentral.linear_model.scikit_learn import WARN, BaseEstimator, ConvergenceWarning, NotFittedError
+from decentral.linear_model.scikit_learn import BaseEstimator, ConvergenceWarning, NotFittedError
 from decentral.linear_model.solver import Rows, Solution
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
@@ -66,8 +66,6 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
     random_state: Any
     coef_: Array
     intercept_: Array | float
-    __metadata_request__fit: ClassVar = {"sample_weight": WARN}
-    """A script may route weights only to its scorer. Without `set_fit_request`, it gets a warning and not an error."""
 
     def __sklearn_tags__(self) -> Any:
         tags = super().__sklearn_tags__()
@@ -106,9 +104,10 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
                 {key: parameters[key] for key in parameters if key not in MAY_DIFFER}, ranks
             )
             on_each(ranks, self._check_parameters)
+            callers.require_same_choices(ranks)
             fit = Fit(ranks, logged)
             yield fit
-            texts = ranks.share(lambda: messages.relevant(logged, has_several_ranks=ranks.size > 1))
+            texts = ranks.share(lambda: messages.relevant(logged))
         for text in texts:
             warnings.warn(text, RunWarning, stacklevel=4)
         if fit.shortfall:
@@ -164,22 +163,23 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
     def _solve(self, fit: Fit, share: Share, rows: Rows, problem: str, penalty: float) -> Solution:
         """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""
         ranks = fit.ranks
-        rows = rows.without_zero_weights()
-        count = sum(ranks.all_gather(len(rows.y)))
+        rows = rows.without_zero_weights(keep_labels=not self.fit_intercept and problem != "least-squares")
+        rows = copies.part_of_common_table(rows, ranks) or rows
+        count = sum(ranks.all_gather(rows.count))
         total_weight: float = count
         if rows.weights is not None:
             total_weight = pooling.total(rows.weights, ranks)
         data: dict[str, Any] = {"weighting": "samples", "regression": problem == "least-squares"}
         if self.fit_intercept:
             data["intercept"] = "free"
+        deviations: Array | float = 1.0
         if self.standardize:
-            data["scale"] = "standard"
-            rows = Rows(pooling.as_dense(rows.X, ranks, "standardize=True centers the columns"), rows.y, rows.weights)
+            rows, deviations = _scaled(rows, ranks)
         keys = {
             "data": data,
             "problem": {"name": problem, "l2": penalty / total_weight, "precondition": True},
             "algorithm": on_each(ranks, self._algorithm_table),
-            "graph": self._graph_table(count, ranks),
+            "graph": self._graph_table(len(rows.y), ranks),
             "seed": ranks.share(self._seed),
             "max_rounds": int(self.max_iter or MAX_ROUNDS),
         }
@@ -187,13 +187,9 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         if rows.X.shape[1] >= count:
             tolerance *= WIDE_TOLERANCE
         solution = solver.solve(rows, keys, tolerance, ranks)
+        solution = replace(solution, coef=solution.coef / deviations)
 
-        self._inputs = share.inputs
-        self.n_features_in_ = share.columns
-        self.coef_names_ = np.array(share.feature_names, object)
-        if share.names:
-            self.feature_names_in_ = np.array(share.names, object)
-        self.n_iter_ = np.array([solution.rounds], np.int32)
+        self._set_attributes(share, solution.rounds)
         if solution.gradient_norm > self.tol:
             fit.shortfall = (
                 f"after {solution.rounds} rounds: the gradient norm is {solution.gradient_norm:.1e}, and "
@@ -205,6 +201,14 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             )
         return solution
 
+    def _set_attributes(self, share: Share, rounds: int) -> None:
+        self._inputs = share.inputs
+        self.n_features_in_ = share.columns
+        self.coef_names_ = np.array(share.feature_names, object)
+        if share.names:
+            self.feature_names_in_ = np.array(share.names, object)
+        self.n_iter_ = np.array([rounds], np.int32)
+
     def _seed(self) -> int:
         if isinstance(self.random_state, np.random.RandomState):
             return int(self.random_state.randint(2**31))
@@ -212,7 +216,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
 
     def _graph_table(self, rows: int, ranks: Ranks) -> Any:
         """Give a family of graphs without a size one agent for each rank, or `AGENTS`."""
-        if rows < 2:
+        if rows < 2 and ranks.size == 1:
             raise EstimatorError("X has 1 sample, and a graph needs at least two agents with a sample each")
         if not isinstance(self.graph, str) or not topologies.family_of(self.graph):
             return self.graph
@@ -256,3 +260,17 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         if table.matrix is None:
             raise EstimatorError("X has text or categories, and the model was fitted to numbers: give the same dtypes")
         return table.matrix
+
+
+def _scaled(rows: Rows, ranks: Ranks) -> tuple[Rows, Array]:
+    """Return the rows divided by the standard deviations of all rows that count, and these. COLLECTIVE.
+
+    The intercept is free, so centering would not change the model.
+    """
+    X = pooling.as_dense(rows.X, ranks, "standardize=True needs it")
+    own = {}
+    if rows.count:
+        own = {"rows": rows.count} | agreement.moments(X, "standard")
+    _, deviations = agreement.scaling([moments for moments in ranks.all_gather(own) if moments], "standard")
+    assert deviations is not None
+    return Rows(X / deviations, rows.y, rows.weights), deviations

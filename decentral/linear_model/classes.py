@@ -14,12 +14,11 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 
 
-def weighted_classes(rows: Rows, class_weight: Any, ranks: Ranks) -> tuple[Array, Rows]:
-    """Return the sorted labels, and the rows with the numbers of their classes and their final weights. COLLECTIVE.
-
-    A class whose rows all have the weight 0 is left out, as these rows are.
-    """
+def weighted_classes(rows: Rows, class_weight: Any, ranks: Ranks) -> tuple[Array, Array, Rows]:
+    """Return the sorted labels, their total weights, and the rows with numbered classes and final weights. COLLECTIVE."""
     classes = _labels_of_all_ranks(rows.y, ranks)
+    if len(classes) < 2:
+        raise EstimatorError(f"y has only one class, {classes.tolist()[0]!r}: a classification needs at least two")
     numbers = np.searchsorted(classes, rows.y)
     weights = rows.weights
     totals = np.sum(ranks.all_gather(np.bincount(numbers, weights, len(classes))), axis=0)
@@ -29,12 +28,9 @@ def weighted_classes(rows: Rows, class_weight: Any, ranks: Ranks) -> tuple[Array
         weights = factors[numbers]
         if rows.weights is not None:
             weights *= rows.weights
-    is_present = totals > 0
-    if is_present.sum() < 2:
-        found = listed([repr(label) for label in classes[is_present].tolist()]) or "none"
-        raise EstimatorError(f"y has only one class that counts, {found}: a classification needs at least two")
-    renumbered = np.maximum(np.cumsum(is_present) - 1, 0)
-    return classes[is_present], Rows(rows.X, renumbered[numbers], weights)
+    if not totals.any():
+        raise EstimatorError("class_weight is zero for all rows that count: give some class a positive weight")
+    return classes, totals, Rows(rows.X, numbers, weights)
 
 
 def _factors(class_weight: Any, classes: Array, totals: Array) -> Array:

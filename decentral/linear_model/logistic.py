@@ -10,21 +10,25 @@ import numpy as np
 
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
-from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, Fit, LinearEstimator
 from decentral.linear_model.classes import weighted_classes
+from decentral.linear_model.pooling import Share
 from decentral.linear_model.scikit_learn import ClassifierMixin
 from decentral.linear_model.solver import Rows
 from decentral.state import Array
 
 SOLVERS = ("lbfgs", "newton-cg", "newton-cholesky", "sag", "saga")
+IMPOSSIBLE = -40.0
+"""The score of a class without weight. Its probability is then below the rounding error of the others."""
 
 
 class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc]
     """Logistic regression with an l2 penalty on the rows of all ranks, multinomial for more than two classes.
 
     It minimizes the objective of scikit-learn's class of this name, C Σ weight · loss + ‖coef‖²/2, where the sum runs over the
-    rows of all ranks. Under MPI, all of `ranks` call `fit` with their own rows, and each gets the same model. The other
-    methods do not communicate. In a single process, the rows are divided among the agents of `graph`.
+    rows of all ranks. Under MPI, all of `ranks` call `fit` with their own rows, and each gets the same model. If all
+    pass the same rows, they divide them. The other methods, such as `score`, do not communicate.
+    In a single process, the rows are divided among the agents of `graph`.
 
     Args:
         penalty: Only "l2" is supported.
@@ -55,7 +59,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             A pickled or copied model lacks it, and needs `set_params(ranks=…)` before a new fit.
 
     Attributes:
-        classes_: The labels that occur on any rank, sorted.
+        classes_: The labels that occur on any rank, sorted. They include those whose rows have the weight 0.
         coef_: The coefficients, of shape (1, features) for two classes, and otherwise (classes, features).
             A text or category column of a frame has a feature for each of its values.
         coef_names_: The name of each feature, such as "age" or "ward=east".
@@ -131,19 +135,45 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             ranks = fit.ranks
             share, given = self._arguments(X, y, sample_weight, ranks)
             labels = pooling.on_each(ranks, lambda: samples.labels(given.y))
-            classes, rows = weighted_classes(Rows(given.X, labels, given.weights), self.class_weight, ranks)
+            classes, totals, rows = weighted_classes(Rows(given.X, labels, given.weights), self.class_weight, ranks)
             self._require_enough_rows(rows, ranks)
-            problem = "softmax"
-            if len(classes) == 2:
-                problem = "logistic"
-            solution = self._solve(fit, share, rows, problem, 1 / float(self.C))
+            is_fitted = (totals > 0) | (not self.fit_intercept)
+            coef, intercept = self._fit_classes(fit, share, rows, is_fitted)
             self.classes_ = classes
-            self.coef_ = solution.coef
-            self.intercept_ = np.asarray(solution.intercept)
-            if len(classes) > 2:  # A common shift of all classes changes no probability, and the optimum has none.
-                self.coef_ = self.coef_ - self.coef_.mean(axis=0)
-                self.intercept_ = self.intercept_ - self.intercept_.mean()
+            if len(classes) == 2:
+                self.coef_ = np.diff(coef, axis=0)
+                self.intercept_ = np.diff(intercept)
+            else:  # A common shift of all classes changes no probability, and the optimum has none.
+                self.coef_ = coef
+                self.intercept_ = intercept - intercept.mean()
         return self
+
+    def _fit_classes(self, fit: Fit, share: Share, rows: Rows, is_fitted: Array) -> tuple[Array, Array]:
+        """Return the coefficients and the intercept of each class. COLLECTIVE.
+
+        The intercept of a class without weight has no finite optimum, so the run sees only the other classes.
+        """
+        coef = np.zeros((len(is_fitted), rows.X.shape[1]))
+        intercept = np.where(is_fitted, 0.0, IMPOSSIBLE)
+        count = np.count_nonzero(is_fitted)
+        if count == 1:
+            self._set_attributes(share, rounds=0)
+            return coef, intercept
+        renumbered = np.maximum(np.cumsum(is_fitted) - 1, 0)
+        rows = Rows(rows.X, renumbered[rows.y], rows.weights)
+        penalty = 1 / float(self.C)
+        if count > 2:
+            solution = self._solve(fit, share, rows, "softmax", penalty)
+            coef[is_fitted] = solution.coef - solution.coef.mean(axis=0)
+            intercept[is_fitted] = solution.intercept - np.mean(solution.intercept)
+            return coef, intercept
+        if len(is_fitted) > 2:  # The multinomial model penalizes the two halves of the log-odds.
+            penalty /= 2
+        solution = self._solve(fit, share, rows, "logistic", penalty)
+        halves = np.array([-0.5, 0.5])
+        coef[is_fitted] = halves[:, None] * solution.coef
+        intercept[is_fitted] = halves * solution.intercept
+        return coef, intercept
 
     def _check_parameters(self) -> None:
         super()._check_parameters()
@@ -184,11 +214,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         logits = self._logits(X)
         logarithms: Array = logits - np.logaddexp.reduce(logits, axis=1, keepdims=True)
         return logarithms
-
-    def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
-        """Return the accuracy on these rows of this rank."""
-        predicted = self.predict(X)
-        return float(np.average(predicted == samples.targets(y, len(predicted)), weights=sample_weight))
 
     def _logits(self, X: Any) -> Array:
         scores = self._scores(X)

@@ -8,23 +8,18 @@ from contextlib import contextmanager
 
 from decentral.errors import AutoRoundsError, DecentralError, EstimatorError, FolderError, Notice, Topic
 
-IRRELEVANT = (Topic.SPEED, Topic.RESTART, Topic.FOLDER, Topic.LABEL_CODINGS)
-"""These do not bear on the fitted model. The run sees only the numbers of the classes, which `fit` has agreed on."""
-REMEDIES = {
-    Topic.SAME_DATA: "Each rank should pass only its own rows",
-    Topic.IGNORED_AUTO: "Give a value in the table `algorithm`",
-}
+IRRELEVANT = (Topic.SPEED, Topic.RESTART, Topic.FOLDER, Topic.LABEL_CODINGS, Topic.SAME_DATA)
+"""These do not bear on the fitted model. `fit` itself agrees on the classes, and looks for copies of a table."""
+REMEDIES = {Topic.IGNORED_AUTO: "Give a value in the table `algorithm`"}
 """They replace advice on configuration keys."""
 
 
-def relevant(warnings: Iterable[str], has_several_ranks: bool) -> list[str]:
+def relevant(warnings: Iterable[str]) -> list[str]:
     """Return the warnings that bear on the fitted model, except `coefficient_error`. One without a topic always does."""
     texts = []
     for warning in warnings:
         if not isinstance(warning, Notice):
             texts.append(str(warning))
-        elif warning.topic is Topic.SAME_DATA and not has_several_ranks:  # `fit` has divided the rows itself.
-            continue
         elif warning.topic in REMEDIES:
             texts.append(f"{warning.finding}. {REMEDIES[warning.topic]}")
         elif warning.topic not in (*IRRELEVANT, Topic.COEFFICIENT_ERROR):

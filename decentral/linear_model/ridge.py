@@ -102,13 +102,3 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
     def predict(self, X: Any) -> Array:
         """Return the predicted number of each row."""
         return self._scores(X)
-
-    def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
-        """Return the coefficient of determination R² on these rows of this rank."""
-        predicted = self.predict(X)
-        targets = samples.numbers(samples.targets(y, len(predicted)), "y")
-        unexplained = np.average(np.square(targets - predicted), weights=sample_weight)
-        variance = np.average(np.square(targets - np.average(targets, weights=sample_weight)), weights=sample_weight)
-        if not variance:
-            return float(not unexplained)
-        return float(1 - unexplained / variance)

@@ -47,12 +47,19 @@ class Rows:
             return len(self.y)
         return int(np.count_nonzero(self.weights))
 
-    def without_zero_weights(self) -> Rows:
-        """A rank must keep some row, even if none counts."""
-        if self.weights is None or self.weights.all() or not self.weights.any():
+    def taken(self, chosen: Array) -> Rows:
+        if self.weights is None:
+            return Rows(self.X[chosen], self.y[chosen], None)
+        return Rows(self.X[chosen], self.y[chosen], self.weights[chosen])
+
+    def without_zero_weights(self, keep_labels: bool) -> Rows:
+        """A rank keeps its rows if none counts. With `keep_labels` it keeps one of each label, so that the run sees it."""
+        if self.weights is None or self.count in (0, len(self.y)):
             return self
         kept = np.flatnonzero(self.weights)
-        return Rows(self.X[kept], self.y[kept], self.weights[kept])
+        if keep_labels:
+            kept = np.union1d(kept, np.unique(self.y, return_index=True)[1])
+        return self.taken(kept)
 
 
 @dataclass(frozen=True)

@@ -97,9 +97,40 @@ def test_a_fault_of_one_rank_is_the_same_error_on_all(world, change, message):
     assert len(set(world.allgather(str(raised.value)))) == 1
 
 
-def test_the_same_rows_on_all_ranks_give_a_warning():
-    with pytest.warns(RunWarning, match="have the same data"):
-        LogisticRegression().fit(FRAME, LABELS)
+@pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
+def test_a_table_that_all_ranks_pass_counts_once(world, stored, monkeypatch):
+    monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
+    X = np.random.default_rng(0).integers(0, 2, (30, 3)).astype(float)
+    y, weights = X @ [1, 2, 3], 1 + np.arange(30) % 2
+    order = np.random.default_rng(world.rank).permutation(30)
+    model = Ridge(alpha=30).fit(stored(X[order]), y[order], weights[order])
+    np.testing.assert_allclose(model.coef_, peer.Ridge(alpha=30).fit(X, y, weights).coef_, atol=1e-5)
+
+
+def test_tables_that_differ_in_one_cell_all_count(world):
+    X = np.random.default_rng(0).normal(size=(world.size, 1, 2)).repeat(10, axis=1)
+    X[:, :, 0] = np.arange(10)
+    X[:, 1:, 1] = 0
+    y = np.arange(10.0)
+    right = peer.Ridge(alpha=30).fit(np.concatenate(X), np.tile(y, world.size))
+    np.testing.assert_allclose(Ridge(alpha=30).fit(X[world.rank], y).coef_, right.coef_, atol=1e-5)
+
+
+def test_the_same_rows_on_only_some_ranks_give_a_warning(world):
+    if world.size > 2:
+        first = max(world.rank - 1, 0)
+        with pytest.warns(RunWarning, match="ranks 0.* 1 have the same data"):
+            LogisticRegression(tol=1e-2).fit(FRAME[first:], LABELS[first:])
+
+
+def test_a_rank_without_weight_does_not_enter_the_standardization(world):
+    X = np.random.default_rng(0).normal(size=(world.size, 40, 2)) + 5
+    y = X @ [1, 2]
+    X[0] *= 18
+    model = Ridge(alpha=50, standardize=True).fit(X[world.rank], y[world.rank], np.full(40, min(world.rank, 1)))
+    kept = np.concatenate(X[1:])
+    right = peer.Ridge(alpha=50).fit(kept / kept.std(axis=0), y[1:].ravel())
+    np.testing.assert_allclose(model.coef_ * kept.std(axis=0), right.coef_, atol=1e-5)
 
 
 def test_a_grid_search_must_choose_on_all_ranks_together(world):

@@ -67,11 +67,22 @@ def test_weights_of_rows_and_classes(y, class_weight):
     np.testing.assert_allclose(model.predict_proba(X), theirs.predict_proba(X), atol=1e-5)
 
 
-def test_a_class_without_weight_is_left_out():
-    model = LogisticRegression(class_weight={1: 0}).fit(X, CLASSES)
-    theirs = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(X[CLASSES != 1], CLASSES[CLASSES != 1])
-    assert model.classes_.tolist() == [0, 2]
-    np.testing.assert_allclose(model.predict_proba(X), theirs.predict_proba(X), atol=1e-5)
+@pytest.mark.parametrize("fit_intercept", [True, False])
+@pytest.mark.parametrize("y", [CLASSES + (X[:, 3] > 1), CLASSES, np.minimum(CLASSES, 1)], ids=["four", "three", "two"])
+def test_a_class_without_weight_stays(y, fit_intercept):
+    keys = {"C": 0.05, "fit_intercept": fit_intercept}
+    features, weights = X[:, [0, 3, 4]], WEIGHTS * (y != 1)
+    model = LogisticRegression(**keys).fit(features, y, weights)
+    theirs = peer.LogisticRegression(tol=1e-10, max_iter=1000, **keys).fit(features, y, weights)
+    assert np.array_equal(model.classes_, theirs.classes_) and np.isfinite(model.intercept_).all()
+    np.testing.assert_allclose(model.predict_proba(features), theirs.predict_proba(features), atol=1e-5)
+
+
+def test_scores_are_those_of_scikit_learn():
+    with pytest.raises(ValueError, match="Mix of label input types"):
+        LogisticRegression(tol=1e-2).fit(X, CLASSES).score(X, CLASSES.astype(str))
+    with pytest.warns(UserWarning, match="not well-defined"):
+        assert np.isnan(Ridge(tol=1e-2).fit(X, CLASSES).score(X[:1], CLASSES[:1]))
 
 
 def test_a_warning_about_the_model_reaches_the_user():
@@ -112,12 +123,9 @@ def test_a_clone_keeps_what_the_model_has_requested():
         assert clone(model).get_metadata_routing().fit.requests == {"sample_weight": True}
 
 
-def test_weights_that_only_the_scorer_has_requested_do_not_reach_the_fit():
-    with sklearn.config_context(enable_metadata_routing=True):
-        pipeline = make_pipeline(Ridge().set_score_request(sample_weight=True))
-        with pytest.warns(UserWarning, match="set_fit_request"):
-            pipeline.fit(X, CLASSES, sample_weight=np.arange(len(X)))
-    assert np.array_equal(pipeline[0].coef_, Ridge().fit(X, CLASSES).coef_)
+def test_routed_weights_must_be_requested():
+    with sklearn.config_context(enable_metadata_routing=True), pytest.raises(ValueError, match="set_fit_request"):
+        make_pipeline(Ridge().set_score_request(sample_weight=True)).fit(X, CLASSES, sample_weight=WEIGHTS)
 
 
 @pytest.mark.mpi

@@ -1,0 +1,125 @@
+"""Pipelines and wrappers of scikit-learn on ranks give the model of the pooled rows, or a refusal on all ranks."""
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn import linear_model as peer
+from sklearn import preprocessing as steps
+from sklearn.base import clone
+from sklearn.compose import TransformedTargetRegressor, make_column_transformer
+from sklearn.decomposition import PCA
+from sklearn.ensemble import BaggingRegressor, VotingClassifier
+from sklearn.feature_extraction.text import CountVectorizer, TfidfVectorizer
+from sklearn.feature_selection import SelectFromModel, VarianceThreshold
+from sklearn.impute import KNNImputer, SimpleImputer
+from sklearn.model_selection import cross_val_score
+from sklearn.multiclass import OneVsOneClassifier, OneVsRestClassifier
+from sklearn.pipeline import make_pipeline
+
+from decentral.linear_model import LogisticRegression, Ridge
+
+pytestmark = pytest.mark.mpi
+WORDS = ["a1", "b2", "c3"]
+
+
+@pytest.fixture
+def world():
+    from mpi4py import MPI
+
+    return MPI.COMM_WORLD
+
+
+def site(rank):
+    """Return a frame and its targets. The sites differ in size, in their means, and in their wards."""
+    rng = np.random.default_rng(rank)
+    rows = 30 + 5 * rank
+    ward = np.array(WORDS)[(rank + np.arange(rows) % 2) % 3]
+    X = pd.DataFrame({"age": rng.normal(4 + rank, 1, rows), "dose": rng.normal(size=rows), "ward": ward})
+    return X, X.age.to_numpy() + (ward == "b2") + rng.random(rows)
+
+
+def on_numbers(step):
+    return make_column_transformer((step, ["age", "dose"]))
+
+
+def assert_refused(world, model, X, y, message):
+    with pytest.raises(ValueError, match=message) as raised:
+        model.fit(X, y)
+    assert len(set(world.allgather(str(raised.value)))) == 1
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        on_numbers(steps.StandardScaler()),
+        on_numbers(make_pipeline(steps.Normalizer(), steps.MinMaxScaler())),
+        on_numbers(PCA()),
+        on_numbers(KNNImputer()),
+        make_column_transformer((steps.OneHotEncoder(), ["ward"])),
+        make_column_transformer((TfidfVectorizer(vocabulary=WORDS), "ward")),
+    ],
+)
+def test_a_step_that_each_rank_has_fitted_differently_is_refused(world, step):
+    assert_refused(world, make_pipeline(step, Ridge()), *site(world.rank), "columntransformer.*standardize=True")
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        on_numbers(steps.PolynomialFeatures()),
+        on_numbers(make_pipeline(steps.Normalizer(), steps.FunctionTransformer(lambda X: X**2))),
+        on_numbers(VarianceThreshold()),
+        on_numbers(SimpleImputer(strategy="constant")),
+        make_column_transformer((steps.OneHotEncoder(categories=[WORDS]), ["ward"]), ("passthrough", ["age"])),
+        make_column_transformer((CountVectorizer(vocabulary=WORDS, stop_words=["the"]), "ward")),
+    ],
+)
+def test_steps_that_are_equal_on_all_ranks_give_the_pooled_model(world, step):
+    frames, targets = zip(*map(site, range(world.size)), strict=True)
+    pooled = pd.concat(frames)
+    right = make_pipeline(clone(step), peer.Ridge(tol=1e-10)).fit(pooled, np.concatenate(targets))
+    X, y = site(world.rank)
+    model = make_pipeline(step, Ridge()).fit(X.iloc[:, np.roll(range(3), world.rank)], y)
+    np.testing.assert_allclose(model.predict(pooled), right.predict(pooled), atol=1e-4)
+
+
+def test_a_scaler_is_found_behind_other_callers(world):
+    X, y = site(world.rank)
+    X = X[["age", "dose"]]
+    for last in ([SelectFromModel(Ridge()), peer.Ridge()], [make_pipeline(BaggingRegressor(Ridge()))]):
+        assert_refused(world, make_pipeline(steps.StandardScaler(), *last), X, y, "standardscaler")
+    with pytest.raises(ValueError, match="standardscaler"):
+        cross_val_score(make_pipeline(steps.StandardScaler(), Ridge()), X, y, cv=2)
+
+
+def test_a_scaler_passes_if_it_is_frozen_or_all_ranks_have_the_whole_table(world):
+    X, y = site(0)
+    right = make_pipeline(on_numbers(steps.StandardScaler()), peer.Ridge(alpha=20)).fit(X, y)
+    model = make_pipeline(on_numbers(steps.StandardScaler()), Ridge(alpha=20)).fit(X, y)
+    np.testing.assert_allclose(model.predict(X), right.predict(X), atol=1e-5)
+    frozen = pytest.importorskip("sklearn.frozen").FrozenEstimator(right[0])
+    own = slice(world.rank, None, world.size)
+    model = make_pipeline(frozen, Ridge(alpha=20)).fit(X[own], y[own])
+    np.testing.assert_allclose(model.predict(X), right.predict(X), atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    "wrap", [OneVsRestClassifier, OneVsOneClassifier, lambda one: VotingClassifier([("one", one)])]
+)
+def test_a_wrapper_needs_the_same_classes_on_all_ranks(world, wrap):
+    X, _ = site(world.rank)
+    numbers = X[["age", "dose"]]
+    model = wrap(LogisticRegression(tol=1e-2))
+    assert_refused(world, model, numbers, X.ward, "classes_ of the .*Classifier")
+    assert model.fit(numbers, np.arange(len(X)) % 2).classes_.tolist() == [0, 1]
+
+
+def test_a_wrapper_must_not_choose_its_own_targets_or_columns(world):
+    X = np.random.default_rng(world.rank).normal(size=(30, 8))
+    y = np.exp(X[:, 0])
+    ridge = Ridge(tol=1e-2)
+    assert_refused(world, TransformedTargetRegressor(ridge, transformer=steps.StandardScaler()), X, y, "inverse_func")
+    TransformedTargetRegressor(ridge, func=np.log, inverse_func=np.exp).fit(X, y)
+    assert_refused(world, BaggingRegressor(ridge, 1, max_features=4, random_state=world.rank), X, y, "random_state")
+    BaggingRegressor(ridge, 1, max_features=4, random_state=0).fit(X, y)
+    BaggingRegressor(ridge, 1, random_state=world.rank).fit(X, y)
