@@ -43,6 +43,7 @@ NETWORKS = {
     "best": SHORT + TASK + LEAD + 'record.best = "test_confidence"\n',
 }
 METHODS = {
+    "weighted-rows": SHORT + TABLE.replace("intercept = true", 'sample_weight = "age"') + LEAD,
     "admm-saga": SHORT + IRIS + ADMM + EIGHT_BITS + 'algorithm.estimator = { name = "saga", batch = 2 }\n',
     "admm-form-a": SHORT + TABLE + ADMM + FOUR_BITS + 'algorithm.form = "A"\n',
     "admm-relaxed": SHORT + IRIS + ADMM + FOUR_BITS + "algorithm.relaxation = 0.8\n",
