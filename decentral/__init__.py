@@ -16,7 +16,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from decentral import launcher  # noqa: F401  scripts use decentral.launcher.local_rank()
-from decentral._compat.imports import MOVED as _MOVED
 from decentral._version import __version__
 
 __all__ = [
@@ -29,7 +28,7 @@ _MODULES = {
     "errors": ("DecentralError",),
     "experiment": ("Experiment", "load", "parse"),
     "experiment.from_python": ("configure",),
-    "graph": ("Graph",),
+    "graph": ("Graph", "mixing"),
     "loop": ("Setup", "rounds"),
     "report.tables.tidy": ("results",),
     "runner": ("Outcome", "run"),
@@ -65,7 +64,7 @@ else:
         for module, names in _MODULES.items():
             if name in names:
                 return getattr(import_module(f"decentral.{module}"), name)
-        if name in (*_PACKAGES, *_MODULES, *_MOVED):
+        if name in (*_PACKAGES, *_MODULES):
             return import_module(f"decentral.{name}")
         raise AttributeError(f"module 'decentral' has no attribute {name!r}")
 

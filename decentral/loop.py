@@ -73,7 +73,6 @@ class Setup:
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
         choice: The record of how `decentral.setup` chose the parameters, with the source of each.
-        others_arrive: Always None. It exists for programs written against version 0.1.0.
     """
 
     method: Algorithm
@@ -95,7 +94,6 @@ class Setup:
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
     choice: Choice = field(init=False, default_factory=Choice)
-    others_arrive: Callable[[], bool] | None = field(init=False, default=None, repr=False)
 
     def __post_init__(self) -> None:
         if self.problem is None:

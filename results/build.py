@@ -27,8 +27,8 @@ import numpy as np
 from decentral.errors import ConfigError, DecentralError, unknown
 from decentral.report.drawing.figures import render
 from decentral.report.reading.runs import Run, read_runs, title_of
+from decentral.report.reading.targets import spent
 from decentral.report.tables.rows import quartiles
-from decentral.report.tables.tidy import spent
 from decentral.study import load
 
 RESULTS = Path(__file__).resolve().parent

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 
 import numpy as np
 
-from decentral.algorithms.checks import *  # noqa: F403  # user-defined methods import them from here
-from decentral.algorithms.compression_error import contraction as contraction
 from decentral.algorithms.compression_error import kept_share
 from decentral.compressors import Identity
 from decentral.neighborhood import Neighborhood

@@ -77,11 +77,8 @@ from typing import ClassVar
 
 from decentral.algorithms.base import AUTO, Number, auto
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm_cc_adamw import Gossip, LTADMMCCInner, WithReplicas
-from decentral.algorithms.replicas import FOUR_BITS, State, suits
+from decentral.algorithms.lt_admm_cc_adamw import Gossip, WithReplicas
 from decentral.errors import ConfigError
-
-__all__ = ["FOUR_BITS", "LTADMMCCInner", "PrimalDual", "State", "suits"]  # Released programs import all from here.
 
 
 @dataclass(frozen=True)

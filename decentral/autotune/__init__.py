@@ -8,5 +8,6 @@
 4. It returns a `Candidate`, or the `NoValues` that says why the formulas stay.
 5. `resolve.resolve` enters each value with its source into a `Choice`, and `restarts` has more careful ones.
 
-Nothing here knows a single method. A method declares its limits and needs through `Algorithm`, as with `ceilings`.
+No module here imports a single method. A method declares its limits and needs through `Algorithm`, as with `ceilings`.
+Only the messages of `draft` name the keys `form` and `relaxation` of LT-ADMM-CC.
 """

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from decentral._compat.run_records import former_parameters
 from decentral.algorithms.base import Algorithm, open_choices, with_defaults
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
@@ -20,6 +19,7 @@ from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.record_migration import former_parameters
 from decentral.storage.run_record import AttemptEntry
 
 

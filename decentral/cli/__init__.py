@@ -3,8 +3,6 @@
 Importing this package does not import NumPy: `decentral study` must set the thread variables of BLAS first.
 """
 
-from decentral._compat.imports import keep_former_names
 from decentral.cli.parser import main
 
 __all__ = ["main"]
-keep_former_names(__name__)

@@ -33,8 +33,6 @@ class Method(NamedTuple):
 
 
 class Data(NamedTuple):
-    samples: int = 0
-    """Unused, because each run chooses its batch. The field is part of the released interface."""
     overrides: tuple[str, ...] = ()
 
 

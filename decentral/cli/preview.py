@@ -9,7 +9,6 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import data, logs
-from decentral._compat.run_records import upgrade
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.run_length import ResolvedRun
 from decentral.cli import neural_preview
@@ -38,6 +37,7 @@ from decentral.preparation.prepare import setup
 from decentral.runner.running import recipe
 from decentral.runner.running.provenance import constants, provenance
 from decentral.state import Array
+from decentral.storage.record_migration import upgrade
 from decentral.storage.run_record import Holding, RunRecord
 from decentral.timing.plan import Plan, Trial, try_rounds
 

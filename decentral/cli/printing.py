@@ -11,7 +11,6 @@ from collections import Counter
 from typing import Any
 
 from decentral import estimators, logs
-from decentral._compat.run_records import upgrade
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.errors import counted
 from decentral.experiment import Experiment, marks, shell
@@ -23,6 +22,7 @@ from decentral.runner.models.linear_model import LINEAR
 from decentral.runner.outcome import Reason
 from decentral.runner.running import recipe
 from decentral.runner.running.provenance import constants
+from decentral.storage.record_migration import upgrade
 from decentral.storage.run_record import RunRecord
 from decentral.transport.status import Event, Status, report
 

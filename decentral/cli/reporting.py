@@ -28,7 +28,6 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--width", help=text)
     add("--name", help="with --width: prefix of the LaTeX labels (default: the names of the folder and the study)")
     add("--no-titles", action="store_true", help="omit the titles of the figures")
-    add("--no-footnotes", action="store_true", help="has no effect: the notes are in the page and the captions")
     add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")
     add_shared_arguments(parser)
 

@@ -112,7 +112,7 @@ def load(
 
 
 def load_with_first_reader(*, seed: int, fallback: str | None = None, **parameters: Any) -> Dataset:
-    """Load the data "file" as version 0.1.0 did; see `first_reader`. No column is matched to node names."""
+    """Load the data "file" as version 0.1.0 did; see `reader_migration`. No column is matched to node names."""
     return _load("file", seed, None, fallback, parameters, "", None, with_first_reader=True)
 
 
@@ -140,10 +140,10 @@ def _load(
         raw = own.own(name, given.get("params", {}), seed, given.get("regression", False), on_demand)
         source = _Source(raw, "a function of your own")
     elif with_first_reader:
-        from decentral._compat import first_reader
+        from decentral.data import reader_migration
 
         source = _Source(
-            first_reader.read_file(**given), f"file {Path(given['path']).name}", {"path": str(given["path"])}
+            reader_migration.read_file(**given), f"file {Path(given['path']).name}", {"path": str(given["path"])}
         )
     elif name == "file":
         source = _file(given | {"on_demand": on_demand}, common, parameters.get("sparse"), nodes)

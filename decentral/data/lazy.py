@@ -30,10 +30,10 @@ class Origin(IntEnum):
     """A file that only this process has."""
 
 
-class Rows(np.lib.mixins.NDArrayOperatorsMixin):
+class Rows:
     """A matrix of `count` rows, which `read` returns by their numbers.
 
-    Indexing it gives an array. NumPy's other operators and methods read all rows.
+    Indexing it gives an array. `numpy.asarray` reads all rows.
     """
 
     ndim = 2
@@ -55,16 +55,6 @@ class Rows(np.lib.mixins.NDArrayOperatorsMixin):
             return np.asarray(self)[key]
         index = np.arange(len(self))[key]
         return self.read(index.reshape(-1)).reshape(*index.shape, self.shape[1])
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_") or not hasattr(np.ndarray, name):
-            raise AttributeError(name)
-        return getattr(np.asarray(self), name)
-
-    def __array_ufunc__(self, ufunc: np.ufunc, method: str, /, *inputs: Any, **options: Any) -> Any:
-        if any(isinstance(out, Rows) for out in options.get("out", ())):
-            raise ValueError("the samples are read-only")
-        return getattr(ufunc, method)(*map(loaded, inputs), **options)
 
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> Array:
         return self.read_into(np.empty(self.shape, dtype or self.dtype))

@@ -18,7 +18,6 @@ from decentral.kernels.csr import Sparse as Sparse
 from decentral.kernels.csr import arrays as arrays
 from decentral.kernels.csr import canonical as canonical
 from decentral.kernels.csr import is_sparse as is_sparse
-from decentral.kernels.csr import squared_norms as squared_norms
 from decentral.kernels.csr import view as view
 from decentral.state import Array
 

@@ -11,8 +11,6 @@ from decentral.experiment.site_files import SiteTable
 from decentral.logs import byte_text
 from decentral.state import kinds
 
-__all__ = ["available_memory", "check", "check_graph", "size", "takes"]
-
 WHAT = {
     "graph": "the graph (graph.agents)",
     "data": "the data (data.samples, data.features, data.rows)",
@@ -23,11 +21,6 @@ WHAT = {
 
 GRAPH = 100.0
 """Bytes of a graph for each agent and arc."""
-
-
-def size(count: float) -> str:
-    """`logs.byte_text`, under the name that version 0.2.0 exports here."""
-    return byte_text(count)
 
 
 def check_graph(agents: int, arcs: float) -> None:

@@ -19,7 +19,6 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, estimators, logs, problems
-from decentral._compat.first_keys import drop_new_defaults
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.data import decoding
@@ -44,6 +43,7 @@ from decentral.kinds import kind_of
 from decentral.networks import task_loading
 from decentral.networks.task import Task
 from decentral.registry import construct, named
+from decentral.registry.first_keys import drop_new_defaults
 from decentral.storage.records import read_run_record
 
 log = logs.Logger(__name__)

@@ -15,7 +15,6 @@ import tomli_w
 from msgspec import Struct, field, to_builtins
 
 from decentral import algorithms, estimators, problems
-from decentral._compat.first_keys import drop_new_defaults
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
@@ -31,6 +30,7 @@ from decentral.kinds.base import ProblemKind
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS, TEST_GROUPS, WORST
 from decentral.registry import from_here, named
+from decentral.registry.first_keys import drop_new_defaults
 from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
 

@@ -251,12 +251,6 @@ class Device:
     pairs_propose, pairs_encode, pairs_verify = _Forwarded(), _Forwarded(), _Forwarded()
     pairs_integers, pairs_widen, pairs_apply = _Forwarded(), _Forwarded(), _Forwarded()
 
-    def pull(self, *arguments: Any) -> None:
-        """Call `inner_pull` with the arguments of `pull_of_one_agent`."""
-        from decentral._compat.device_pull import pull_of_one_agent
-
-        pull_of_one_agent(self, *arguments)
-
     def quantize_encode(self, seed: int, round: int, tag: int, ids: Array, *rest: Any) -> None:
         self._encode(ids, self.functions.quantize_encode, seed, round, tag, ids, *rest)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from decentral.errors import ConfigError
 from decentral.problems.base import Problem
-from decentral.roles import Hashed, Roles, declared
+from decentral.roles import Roles, declared
 from decentral.state import Array
 from decentral.storage.layout import Layout
 
@@ -75,11 +75,6 @@ class ProblemKind:
     def roles(self) -> Roles:
         """The roles that the keys of [problem] declare."""
         return Roles(declared(self.problem_class.table or object, "problem."))
-
-    @property
-    def keys_outside_digest(self) -> tuple[str, ...]:
-        """The keys of [problem] that do not change results."""
-        return tuple(key.removeprefix("problem.") for key in self.roles.outside(Hashed.IN_DIGEST))
 
     def apply_defaults(self, top: dict[str, Any]) -> None:
         """Fill in the defaults of a configuration's top level that depend on the problem, and reject what it lacks."""

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral import host, kernels, logs
-from decentral._compat.stored_graph import StoredGraph
 from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.run_length import ResolvedRun
@@ -40,6 +39,7 @@ from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
 from decentral.preparation import checks, communication, feature_scales, preconditioning, same_code, sites
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
+from decentral.preparation.graph_migration import StoredGraph
 from decentral.preparation.losses import Losses, of_rank
 from decentral.preparation.reading import Reading
 from decentral.preparation.starting_points import starting_points, unify_start

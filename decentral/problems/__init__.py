@@ -7,13 +7,13 @@ import functools
 from collections.abc import Mapping
 from typing import Any, get_type_hints
 
-from decentral._compat.first_keys import drop_new_defaults
 from decentral.errors import ConfigError, unknown_key
 from decentral.kernels.csr import is_sparse
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
 from decentral.problems.penalty import NonsmoothOfWeights
 from decentral.registry import Registry, construct, named
+from decentral.registry.first_keys import drop_new_defaults
 
 _REGISTRY = Registry("problem", "problem.name", {
     "logistic": "linear_models:Logistic",

@@ -7,7 +7,6 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from decentral._compat.imports import keep_former_names
 from decentral.errors import ConfigError, counted, need, unknown
 from decentral.report import html, paper
 from decentral.report.drawing import figures, plots
@@ -45,7 +44,6 @@ def report(
     formats: Sequence[str] = ("png",),
     titles: bool = True,
     *,
-    footnotes: bool = True,
     forecasts: bool = True,
     width: str | float | None = None,
     at: str | None = None,
@@ -68,7 +66,6 @@ def report(
         to: The target, such as `{"grad_norm_sq": 1e-8}`. By default it is that of the runs.
         formats: The formats of the figure files: any of "png", "pdf" and "svg".
         titles: Whether the figures have titles.
-        footnotes: Has no effect. The notes are in the page and in the LaTeX captions, never in a figure.
         forecasts: Whether the figure "rounds" shows the expected rates.
         width: "column", "page" or a number of points, for a paper. The figures then have this width and are also written
             as PDF. Their notes, and the tables, go into LaTeX files.
@@ -113,7 +110,7 @@ def report(
         progress(f"drawing the figures of {counted(len(runs), 'run')}")
     files: dict[str, bytes] = {}
     if width is None:
-        pictures = plots.pictures(comparison, None, footnotes, forecasts, chosen, scales)
+        pictures = plots.pictures(comparison, None, forecasts, chosen, scales)
     else:
         if name is None:
             name = paper.default_name(runs, folder)
@@ -149,6 +146,3 @@ def default_folder(runs: Sequence[Run]) -> Path:
         return runs[0].folder
     digest = hashlib.sha256("\n".join(sorted(run.folder.name for run in runs)).encode()).hexdigest()[:8]
     return runs[0].folder.parent / f"report-{digest}"
-
-
-keep_former_names(__name__)

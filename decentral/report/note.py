@@ -33,13 +33,8 @@ class Kind(Enum):
     """Why the rows were not measured alike, such as runs of different lengths."""
 
     @property
-    def changes_verdict(self) -> bool:
-        """Whether a reader who skips such a note may believe in the wrong winner."""
-        return self in (Kind.OUTCOME, Kind.WARNING, Kind.CAUTION, Kind.DOUBT, Kind.UNEVEN)
-
-    @property
     def is_caution(self) -> bool:
-        """Whether such a note is among the `cautions`, and the "notes" of JSON."""
+        """Whether such a note could mislead a reader who skips it. These are the "notes" of JSON."""
         return self in (Kind.WARNING, Kind.CAUTION, Kind.ASIDE, Kind.DOUBT)
 
 

@@ -1,9 +1,7 @@
 """The rounds of one run, as a loop over attempts. Start reading at `driver`."""
 
-from decentral._compat.imports import keep_former_names
 from decentral.runner.driver import run
 from decentral.runner.outcome import Outcome, Reason
 from decentral.runner.progress import Silent, Watch
 
 __all__ = ["Outcome", "Reason", "Silent", "Watch", "run"]
-keep_former_names(__name__)

@@ -22,7 +22,6 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import host, kernels, logs
-from decentral._compat import wrong_start
 from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, Notice, Topic, several
 from decentral.experiment import Experiment, load
@@ -51,6 +50,7 @@ from decentral.runner.running.attempt import Attempt
 from decentral.runner.running.output import Output, data_name, note_failure
 from decentral.runner.running.signals import Interrupts
 from decentral.runner.running.user_log import UserLog
+from decentral.storage import wrong_start
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.disks import Disks
 from decentral.storage.folder import Lock

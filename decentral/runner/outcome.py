@@ -12,10 +12,10 @@ from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
-from decentral._compat.run_records import upgrade
 from decentral.errors import ConfigError
 from decentral.state import Array
 from decentral.storage.final import ReadOnFirstUse
+from decentral.storage.record_migration import upgrade
 from decentral.storage.records import Row, read_run_record, read_trace
 from decentral.storage.run_record import AttemptEntry, Cause, RunRecord
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Any, Protocol
 
-from decentral import logs
 from decentral.storage.records import Row
 
 
@@ -41,11 +39,3 @@ class Silent:
     def training(self, row: Row) -> None: ...
     def forecast(self, rounds: float) -> None: ...
     def stop(self) -> None: ...
-
-
-class Warner(Silent):
-    """A watch that issues warnings as `RunWarning`, which `run` also does without a watch."""
-
-    def say(self, sentence: str) -> None:
-        if sentence.startswith("warning: "):
-            logs.to_warnings(logging.WARNING, sentence.removeprefix("warning: "))

@@ -14,12 +14,12 @@ from typing import IO, Any
 
 import numpy as np
 
-from decentral._compat.run_records import upgrade
 from decentral.errors import ConfigError
 from decentral.roles import flat
 from decentral.state import Array
 from decentral.storage import formats
 from decentral.storage.folder import abandoned
+from decentral.storage.record_migration import upgrade
 from decentral.storage.run_record import RunRecord
 
 COLUMNS = (

@@ -205,7 +205,7 @@ class Advice(JsonObject):
 
 
 class RunRecord(JsonObject):
-    """The content of run.json. `decentral._compat.run_records.upgrade` makes one from the file of any release."""
+    """The content of run.json. `decentral.storage.record_migration.upgrade` makes one from the file of any release."""
 
     # The identity of the run
     format: int = 1

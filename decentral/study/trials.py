@@ -25,7 +25,6 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from decentral._compat import wrong_start
 from decentral.algorithms.base import freedoms
 from decentral.autotune.constants import FIELDS
 from decentral.errors import ConfigError, DecentralError, FormatError, need
@@ -42,7 +41,7 @@ from decentral.report.reading.runs import Run, cost_named, flat
 from decentral.report.reading.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.report.reading.tuned import COST_GOALS
 from decentral.report.tables.comparison import priced
-from decentral.storage import formats
+from decentral.storage import formats, wrong_start
 from decentral.storage.folder import Lock, busy, now
 from decentral.storage.recorder import unwritable
 from decentral.storage.run_record import RunRecord

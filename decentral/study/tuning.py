@@ -35,9 +35,6 @@ from decentral.study.workers import take_turn, warn_of_reuse, worker
 
 log = logs.Logger(__name__)
 
-COSTS = COST_GOALS
-"""The name under which earlier releases offered these goals."""
-
 
 class Search(Struct, frozen=True):
     """The arguments of `tune` that define its trials."""

@@ -1,6 +1,5 @@
 """Contract checks for user-defined algorithms, compressors and problems."""
 
-from decentral._compat.imports import keep_former_names
 from decentral.testing.algorithm import Case, check_algorithm, on_blocks
 from decentral.testing.components import ContractError, check_compressor, check_problem
 from decentral.testing.properties import check_properties
@@ -14,4 +13,3 @@ __all__ = [
     "check_properties",
     "on_blocks",
 ]
-keep_former_names(__name__)

@@ -32,9 +32,9 @@ from decentral.problems.quadratic import QuadraticLoss, random_quadratic
 from decentral.random import Key, Purpose
 from decentral.state import Array, rows
 from decentral.storage.checkpoint import Checkpoint
-from decentral.testing.components import ContractError, broken, check_compressor, check_problem
+from decentral.testing.components import ContractError, broken
 
-__all__ = ["Case", "ContractError", "check_algorithm", "check_compressor", "check_problem", "on_blocks"]
+__all__ = ["Case", "ContractError", "check_algorithm", "on_blocks"]
 
 T = TypeVar("T")
 KINDS = ("agents", "known", "arcs", "samples")

@@ -17,7 +17,6 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from decentral._compat.imports import former_name
 from decentral.errors import ConfigError, install_command
 
 if TYPE_CHECKING:
@@ -35,7 +34,7 @@ _MODULES |= dict.fromkeys(("CompressionState", "compress", "compression_hook"), 
 def __getattr__(name: str) -> Any:
     """Import a public name on first use, so that `pruning` can be imported without PyTorch."""
     if name not in __all__:
-        return former_name(__name__, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if name == "Task":
         return import_module("decentral.networks.task").Task
     try:

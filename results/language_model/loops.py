@@ -14,7 +14,7 @@ from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDSt
 from torch.utils.data import DataLoader, RandomSampler
 
 import decentral
-from decentral.runner.progress import Warner
+from decentral.runner.progress import Silent
 from results.language_model import setting, task
 from results.language_model.search import Settings
 
@@ -26,13 +26,17 @@ FIRST_STEPS = 2
 """PyTorch's PowerSGD needs so many uncompressed steps."""
 
 
-class Clock(Warner):
+class Clock(Silent):
     """Notes how long each step of a loop took, and when each loss became known."""
 
     def __init__(self) -> None:
         self.began = time.time()
         self.step_seconds: list[float] = []
         self.curve: dict[int, tuple[float, float]] = {}
+
+    def say(self, sentence: str) -> None:
+        if sentence.startswith("warning: "):
+            print(sentence)
 
     def now(self) -> float:
         return round(time.time() - self.began, 3)

@@ -8,9 +8,12 @@ from typing import Any
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.drawing.figures import COLORS, DASHES, PAGE, USUAL, blank, metric_label, styled
+from decentral.report.drawing.figures import COLORS, DASHES, PAGE, blank, metric_label, styled
 from decentral.study import load
 from results.build import RESULTS, band, by, cost, costs, markdown, median, median_curve, runs, save
+
+USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
+"""The methods whose colors are `COLORS`."""
 
 METRIC = "grad_norm_sq_worst"
 AXES = {

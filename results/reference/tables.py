@@ -2,16 +2,35 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
 from decentral.report import Run, groups, read_runs, table
-from decentral.report.drawing.figures import AXES, METRICS, PAGE, add_footnotes, blank, legend, looks_of, styled
+from decentral.report.drawing.figures import AXES, METRICS, PAGE, STYLE, blank, legend, looks_of, styled
+from decentral.report.escaping import for_matplotlib, wrapped
 from decentral.report.reading.runs import progress_of
 from decentral.report.tables.compare import number
 from decentral.report.tables.notes import footnotes
 from results.build import RESULTS, markdown, save
 
 METRIC = "grad_norm_sq"
+
+
+def add_footnotes(figure: Any, notes: list[str]) -> None:
+    """Make a figure taller, and write notes below its legend."""
+    width, height = figure.get_size_inches()
+    lines = [line for note in notes for line in wrapped(note, round(20 * width), break_on_hyphens=False).splitlines()]
+    if not lines:
+        return
+    added = 0.11 * len(lines) + 0.04
+    share = added / (height + added)
+    figure.set_size_inches(width, height + added)
+    figure.set_layout_engine("constrained", rect=(0, share, 1, 1 - share))
+    for below in figure.legends:  # an anchor would take the legend out of the layout
+        below.borderaxespad += 72 * added / STYLE["legend.fontsize"]
+    text = for_matplotlib("\n".join(lines))
+    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True)
 
 
 def demo() -> list[Run]:

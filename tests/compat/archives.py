@@ -10,7 +10,6 @@ from functools import cache
 from pathlib import Path
 
 RELEASES = Path(__file__).with_name("releases")
-INTERFACES = Path(__file__).with_name("interfaces")
 COMMITS = RELEASES / "commits.csv"
 VERSIONS = [row["version"] for row in csv.DictReader(COMMITS.read_text().splitlines())]
 
@@ -21,10 +20,6 @@ def versions_since(first: str) -> list[str]:
 
 def archive_path(version: str) -> Path:
     return RELEASES / f"{version}.tar.gz"
-
-
-def interface_path(version: str) -> Path:
-    return INTERFACES / f"{version}.txt"
 
 
 def pack(folder: Path, version: str) -> None:

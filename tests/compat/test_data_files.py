@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.runner.resuming import checkpoint_choice
 from decentral.runner.running import attempt
 from tests.compat.archives import unpacked
 from tests.compat.stored_examples import StopAfter, Stopped
+from tests.support.checkpoints import latest
 from tests.support.mpirun import MPIRUN, mpirun
 from tests.support.watching import Watch
 
@@ -52,7 +52,7 @@ def test_the_rows_stay_after_a_second_stop(name: str, monkeypatch: pytest.Monkey
     experiment = decentral.load(f"{name}.toml", ["record.checkpoint=10"])
     with pytest.raises(Stopped):
         decentral.run(experiment, resume=True, watch=StopAfter(31))
-    assert checkpoint_choice.latest(experiment).round == 30
+    assert latest(experiment).round == 30
     assert_ends_as_uninterrupted(decentral.run(experiment, resume=True, watch=Watch()).x, name)
 
 

@@ -7,9 +7,9 @@ from zlib import crc32
 import pytest
 
 from decentral import logs
-from decentral._compat.join_defaults import OtherRelease, Release, check_saved, choose_as
 from decentral.errors import DecentralError
 from decentral.torch.loop.choice import rules
+from decentral.torch.loop.choice.defaults_migration import OtherRelease, Release, check_saved, choose_as
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options
 from tests.compat.archives import unpacked

@@ -9,7 +9,7 @@ import pytest
 from tests.compat.archives import VERSIONS, unpacked, versions_since
 from tests.compat.released_pickles import table
 
-pytestmark = [pytest.mark.core, pytest.mark.filterwarnings("ignore:.* has moved to:DeprecationWarning")]
+pytestmark = pytest.mark.core
 
 
 def folder_of(release):
@@ -58,3 +58,22 @@ def test_estimators_predict_and_fit_again(release):
     assert (unfitted.get_params()["C"], unfitted.get_params()["graph"]) == (0.5, "path")
     np.testing.assert_allclose(unfitted.fit(X, labels).predict_proba(X), expected(release, "logistic"), atol=1e-5)
     np.testing.assert_allclose(ridge.fit(ages, amount).predict(ages), expected(release, "ridge"), rtol=1e-5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", ["0.4.0", "0.9.0"])
+def test_a_whole_model_that_was_saved_after_compress_loads_and_keeps_compressing(release):
+    import torch
+    import torch.distributed as dist
+
+    from tests.compat.released_compressed_model import backward
+
+    dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+    try:
+        model = torch.load(unpacked("compressed-models") / f"{release}.pt", weights_only=False)
+        assert model.module.weight.eq(1).all() and model.compression_state.bits == 3
+        torch.testing.assert_close(backward(model), torch.arange(64.0).expand(2, 64) / 64, atol=0.4, rtol=0)
+        if release != "0.4.0":  # It saved no hook that restores the compression.
+            assert not model.compression_state._is_idle_copy
+    finally:
+        dist.destroy_process_group()

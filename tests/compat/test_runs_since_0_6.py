@@ -287,3 +287,11 @@ def test_a_later_best_model_of_an_old_folder_is_not_given_to_a_shorter_run():
         later = dict(file) | {"round": 8, "value": 1.0}
     np.savez(stopped / "best.npz", **later)
     assert decentral.run(decentral.load("best.toml", ["rounds=6"]), resume=True).record["best"]["round"] <= 6
+
+
+@pytest.mark.parametrize("release", ["0.14.0"])
+def test_a_stopped_run_that_names_the_default_update_of_its_release_is_continued(release):
+    watch = FirstRound()
+    outcome = decentral.run("named-update.toml", resume=True, watch=watch)
+    assert watch.first == 4 and "changes" not in outcome.record
+    np.testing.assert_allclose(outcome.x, EXPECTED[release]["named-update"], rtol=1e-9, atol=1e-12)

@@ -13,10 +13,10 @@ import pytest
 
 import decentral
 from decentral import algorithms, compressors, estimators, experiment, problems, runner
-from decentral._compat import first_keys
 from decentral.algorithms import lead
 from decentral.cli import main
 from decentral.errors import ConfigError, FormatError, RunWarning
+from decentral.registry import first_keys
 from decentral.storage import checkpoint
 from decentral.study import grid as study
 from tests.compat.archives import unpacked
@@ -132,7 +132,7 @@ def test_digests_stay():
 def test_every_component_has_its_first_keys_listed(registry):
     kind = registry.__name__.rpartition(".")[2].removesuffix("s")
     assert set(first_keys.COMPONENTS[kind]) == set(registry.NAMES), (
-        "add a line with its keys to decentral/_compat/first_keys.py"
+        "add a line with its keys to decentral/registry/first_keys.py"
     )
 
 

@@ -1,4 +1,4 @@
-"""Write the archive and the interface list of the checked-out version, and add it to the table of commits."""
+"""Write the archive of the checked-out version, and add it to the table of commits."""
 
 import argparse
 import shutil
@@ -11,6 +11,7 @@ from pathlib import Path
 import decentral
 from tests.compat import archives
 from tests.compat.example_runs import write_runs
+from tests.compat.own_data_runs import write_own_data_runs
 from tests.compat.released_pickles import write_pickles
 from tests.compat.released_training import RESIZED, cases_of
 from tests.support.mpirun import mpirun
@@ -24,11 +25,6 @@ def output_of(*command: str | Path) -> str:
     if done.returncode != 0:
         sys.exit(f"{done.stderr}Nothing was written.")
     return done.stdout
-
-
-def new_interface_items() -> str:
-    earlier = [archives.interface_path(version) for version in archives.VERSIONS]
-    return output_of(sys.executable, HERE / "interface.py", ROOT, "--without", *earlier)
 
 
 def train(action: str, version: str, ranks: int) -> None:
@@ -57,18 +53,19 @@ def main() -> None:
         parser.error("decentral/ or topologies/ has uncommitted changes: commit them first")
     commit = output_of("git", "rev-parse", "HEAD").strip()
 
-    items = new_interface_items()
     with tempfile.TemporaryDirectory() as folder, chdir(folder):
         write_states(version)
         Path("runs").mkdir()
         with chdir("runs"):
             write_runs()
+        Path("own-data").mkdir()
+        with chdir("own-data"):
+            write_own_data_runs()
         Path("pickles").mkdir()
         with chdir("pickles"):
             write_pickles()
             shutil.rmtree("results")
         archives.pack(Path(folder), version)
-    archives.interface_path(version).write_text(items.lstrip(), encoding="utf-8")
     with archives.COMMITS.open("a") as table:
         table.write(f"{version},{commit}\n")
     print(f"wrote {archives.archive_path(version)}")

@@ -17,6 +17,7 @@ from decentral.errors import DataError
 from decentral.runner.resuming import checkpoint_choice
 from decentral.runner.running import attempt
 from tests.compat.stored_examples import StopAfter, Stopped
+from tests.support.checkpoints import latest
 
 pytestmark = pytest.mark.core
 
@@ -251,7 +252,7 @@ def test_a_run_of_the_second_release_keeps_its_features(path, monkeypatch):
     older = decentral.parse(table | {"data": data | {"reader": "0.2.0"}, "out": "older"})
     with pytest.raises(Stopped):
         decentral.run(older, watch=StopAfter(11))
-    arrays = dict(np.load(checkpoint_choice.latest(older).path))
+    arrays = dict(np.load(latest(older).path))
     facts = json.loads(str(arrays["facts"])) | {"version": "0.2.0", "origin": checkpoint_choice.origin(experiment)}
     del facts["reader"], facts["first_reader"]
     (experiment.folder / "checkpoint").mkdir(parents=True)
@@ -259,7 +260,7 @@ def test_a_run_of_the_second_release_keeps_its_features(path, monkeypatch):
 
     with pytest.raises(Stopped):
         decentral.run(experiment, resume=True, watch=StopAfter(21))
-    assert checkpoint_choice.latest(experiment).round == 20
+    assert latest(experiment).round == 20
     resumed = decentral.run(experiment, resume=True)
     assert resumed.record["data"]["columns"] == ["", "noise"]
     assert resumed.x.tolist() == decentral.run(older, force=True).x.tolist()

@@ -97,12 +97,6 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
     np.testing.assert_array_equal(found.data.dataset.test[0][::-2], expected.data.dataset.test[0][::-2], strict=True)
 
 
-@pytest.mark.core
-def test_rows_on_disk_work_like_the_array_of_released_versions():
-    found, expected = (data.load("file", path="0.npz", on_demand=flag).X for flag in (True, False))
-    np.testing.assert_array_equal(found.T @ (2 * found) - found.mean(), expected.T @ (2 * expected) - expected.mean())
-
-
 @pytest.mark.parametrize("scale", ["unit", "standard"])
 def test_long_rows_keep_their_bits(scale):
     write(7, 20_001)

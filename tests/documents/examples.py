@@ -30,7 +30,6 @@ import subprocess
 import sys
 import textwrap
 import tomllib
-import warnings
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -283,7 +282,7 @@ class Tutorial:
         elif not block.run:
             Page(self.path).check(block)
         elif block.language == "python":
-            output_of([sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", block.code], self.environment)
+            output_of([sys.executable, "-c", block.code], self.environment)
         elif block.language in ("bash", "console"):
             environment = self.environment
             if any(line.startswith("mpirun ") for line in command_lines(block)):  # `launch` must do without them.
@@ -294,7 +293,6 @@ class Tutorial:
 
 
 if __name__ == "__main__":
-    warnings.filterwarnings("error", ".*decentral", DeprecationWarning)
     sys.path.insert(0, "")  # A reader's script can import the files beside it.
     page: Page | Tutorial = Page(Path(sys.argv[1]))
     if page.path.parent.name == "tutorials":

@@ -20,11 +20,11 @@ from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.problems import Logistic, Problem
 from decentral.random import Key, Purpose
-from decentral.runner.resuming.checkpoint_choice import latest
 from decentral.state import Agents, rows
 from decentral.storage import npz
 from decentral.storage.checkpoint import Checkpoint, save_part
 from decentral.testing import Case, on_blocks
+from tests.support.checkpoints import latest
 
 pytestmark = pytest.mark.core
 

@@ -9,10 +9,10 @@ import pytest
 
 import decentral
 from decentral import algorithms
-from decentral._compat import wrong_start
 from decentral.errors import ConfigError
 from decentral.experiment import parse
 from decentral.experiment.samples import open_freedoms
+from decentral.storage import wrong_start
 from decentral.storage.run_record import RunRecord
 from decentral.study.trials import Tuning
 

@@ -197,7 +197,7 @@ def test_invalid_arcs_are_refused(case: str) -> None:
 def test_arrays_need_neither_networkx_nor_scipy() -> None:
     """A rank that receives the graph starts without them."""
     code = (
-        "import sys; from decentral.graph import Graph, mixing; from decentral.mixing import facts; g = Graph(2, [0, 1], [1, 0]); "
+        "import sys; from decentral.graph import Graph, mixing; from decentral.graph.summary import facts; g = Graph(2, [0, 1], [1, 0]); "
         "mixing(g).spectral_gap; facts(g); sys.exit('networkx' in sys.modules or 'scipy' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code], timeout=60).returncode == 0

@@ -2,6 +2,7 @@
 
 import tracemalloc
 import warnings
+from unittest.mock import Mock
 
 import numpy as np
 import pandas as pd
@@ -75,7 +76,10 @@ def test_the_compiled_steps_are_those_of_numpy(tmp_path, monkeypatch, name):
     steps = {"local_steps": 5, "step_size": 0.02, "penalty": 0.2, "dual_step": 0.25, "reference_step": 1.0}
     algorithm = {"name": "lt-admm-cc", "estimator": {"name": "saga", "batch": 2}, "relaxation": 0.5} | steps
     keys = {"algorithm": algorithm, "rounds": 8, "target": {}, "problem": {"l2": 1.0}}
+    kernel = Mock(wraps=kernels.steps.local_steps)
+    monkeypatch.setattr(kernels.steps, "local_steps", kernel)
     compiled = fit(tmp_path / "compiled", name, **keys)
+    assert kernel.called
     monkeypatch.setattr(kernels, "c", None)
     np.testing.assert_allclose(fit(tmp_path / "numpy", name, **keys).x, compiled.x, rtol=1e-8)
 

@@ -1,5 +1,7 @@
 """problem.precondition on one-hot codes beside amounts. scikit-learn on the dense table is the oracle."""
 
+from unittest.mock import Mock
+
 import numpy as np
 import pytest
 from scipy import sparse
@@ -70,7 +72,10 @@ def test_the_compiled_steps_are_those_of_numpy(tmp_path, monkeypatch, name, batc
     steps = {"local_steps": 20, "step_size": 0.004, "penalty": 0.2, "dual_step": 0.25, "reference_step": 1.0}
     algorithm = {"name": "lt-admm-cc", "estimator": {"name": "saga", "batch": batch}, "relaxation": 0.5} | steps
     keys = {"algorithm": algorithm, "rounds": 6, "target": {}}
+    kernel = Mock(wraps=kernels.steps.local_steps)
+    monkeypatch.setattr(kernels.steps, "local_steps", kernel)
     compiled = decentral.run(job(tmp_path / "compiled", name, **keys))
+    assert kernel.called
     monkeypatch.setattr(kernels, "c", None)
     np.testing.assert_allclose(decentral.run(job(tmp_path / "numpy", name, **keys)).x, compiled.x, 1e-7, 1e-15)
 

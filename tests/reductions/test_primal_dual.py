@@ -12,8 +12,9 @@ import numpy as np
 import pytest
 
 from decentral import Setup, algorithms, compressors, estimators, kernels, loop
-from decentral.algorithms.lt_admm_cc_adamw import GossipState, LocalGains
-from decentral.algorithms.primal_dual import FOUR_BITS, LTADMMCCInner, PrimalDual, suits
+from decentral.algorithms.lt_admm_cc_adamw import GossipState, LocalGains, LTADMMCCInner
+from decentral.algorithms.primal_dual import PrimalDual
+from decentral.algorithms.replicas import FOUR_BITS, suits
 from decentral.algorithms.schedule import Schedule
 from decentral.compressors.eden import Eden
 from decentral.errors import ConfigError

@@ -9,11 +9,10 @@ from dataclasses import replace
 import pytest
 
 import decentral
-from decentral._compat.uneven import uneven
 from decentral.report import Run, groups
 from decentral.report.html import page_of
 from decentral.report.tables.comparison import compared
-from decentral.report.tables.differences import differences, tuned_values
+from decentral.report.tables.differences import differences, tuned_values, uneven
 from decentral.report.tables.graph_verdict import graph_verdict
 from decentral.report.tables.notes import UNTUNED
 
@@ -46,7 +45,7 @@ def shown(*runs):
 def test_there_is_no_table_if_the_names_show_all_that_differs(ran):
     assert not shown(ran("lead"), ran("cedas"))
     grid = [ran(name, local_steps=steps) for name in ("lead", "cedas") for steps in (1, 5)]
-    assert not shown(*grid) and not uneven(groups(grid), TO)
+    assert not shown(*grid) and not uneven(groups(grid))
     assert not shown(ran("lead", compressor="quantize:4"), ran("lead", compressor="quantize:8"))
     assert not shown(
         *(ran(name, config={"graph": graph}) for name in ("lead", "cedas") for graph in ("ring:4", "star:5"))
@@ -73,7 +72,7 @@ def test_there_is_no_table_if_the_names_show_all_that_differs(ran):
 def test_a_setting_that_differs_is_shown_with_its_values(ran, keys, heading, of_lead, of_cedas):
     runs = ran("lead", **keys), ran("cedas")
     assert list(shown(*runs).values()) == [GIVEN | {heading: of_lead}, GIVEN | {heading: of_cedas}]
-    assert len(uneven(groups(runs), TO)) == of_lead.count(",") + 1
+    assert len(uneven(groups(runs))) == of_lead.count(",") + 1
 
 
 def test_rows_of_one_label_get_their_own_lines_if_auto_chose_other_values(ran):

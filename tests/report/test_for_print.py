@@ -12,14 +12,14 @@ import pytest
 from matplotlib.figure import Figure
 
 import decentral
-from decentral._compat.uneven import uneven
 from decentral.errors import ConfigError
 from decentral.report import Run, common_target, draw, groups, html, read_runs, table
 from decentral.report.drawing import figures, plots
 from decentral.report.reading.targets import why_not
 from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.differences import uneven
 from decentral.report.tables.latex import latex_table
-from decentral.report.tables.notes import cautions
+from tests.support.cautions import cautions
 
 TO = {"grad_norm_sq": 1e-10}
 GRAPHS = ("ring", "torus", "barabasi-albert", "star")
@@ -112,7 +112,7 @@ def test_forecasts_and_titles_can_be_left_out(made, command, monkeypatch):
     monkeypatch.setattr(figures, "render", texts)
     monkeypatch.setattr(figures, "fix_layout", lambda figure: None)
     run = made("COLD", expected_rounds=500)
-    for out, flags in (("all", []), ("bare", ["--no-footnotes", "--no-forecasts", "--no-titles"])):
+    for out, flags in (("all", []), ("bare", ["--no-forecasts", "--no-titles"])):
         assert command("report", run.folder, "--out", out, *flags).status == 0
         drawn = Path(out, "rounds.png").read_text() + Path(out, "graph.png").read_text()
         assert [words in drawn for words in ("expected rate", "ring:8")] == [not flags] * 2
@@ -166,7 +166,7 @@ def test_the_problem_is_described_without_code(made):
 
 def test_a_schedule_for_one_method_is_shown(made):
     runs = [made("LEAD", "schedule.b = 9.0"), made("DPDC")]
-    assert uneven(groups(runs), TO) == ["schedule.b: 9 for LEAD; - for DPDC"]
+    assert uneven(groups(runs)) == ["schedule.b: 9 for LEAD; - for DPDC"]
 
 
 @pytest.mark.parametrize("key", ["decay", "warm_up", "cosine", "estimator.warm_up", "estimator.cosine"])
@@ -175,8 +175,8 @@ def test_a_schedule_of_the_method_or_its_estimator_is_shown(made, key):
         run = made("DPDC")
         return replace(run, config=run.config.replace("[algorithm]\n", f"[algorithm]\n{key} = {value}\n"))
 
-    assert uneven(groups([made("LEAD"), with_own(9)]), TO) == [f"algorithm.{key}: 0 for LEAD; 9 for DPDC"]
-    assert uneven(groups([made("LEAD"), with_own(0)]), TO) == []
+    assert uneven(groups([made("LEAD"), with_own(9)])) == [f"algorithm.{key}: 0 for LEAD; 9 for DPDC"]
+    assert uneven(groups([made("LEAD"), with_own(0)])) == []
 
 
 def test_the_page_ranks_the_published_methods_apart(made):

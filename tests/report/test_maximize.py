@@ -15,9 +15,9 @@ from decentral.report.reading.targets import stays, why_not
 from decentral.report.tables.compare import show
 from decentral.report.tables.comparison import compared, of_rows
 from decentral.report.tables.latex import latex_table
-from decentral.report.tables.notes import cautions
 from decentral.report.tables.tidy import by_run
 from decentral.study.trials import DIVERGED, judged
+from tests.support.cautions import cautions
 
 MAXIMIZE = {"maximize": ["test_f1"]}
 SCORES = {

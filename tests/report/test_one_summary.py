@@ -163,7 +163,7 @@ def test_each_view_shows_the_summary(frame):
         )
 
     if cells["median"].notna().any():
-        drawn = heat_map(runs, "rounds", footnotes=False).axes[0].texts
+        drawn = heat_map(runs, "rounds").axes[0].texts
         assert [text.get_fontweight() == "bold" for text in drawn] == wins
         for cell, text, count in zip(drawn, texts, counts, strict=True):
             assert cell.get_text().endswith(count) and (text == "-" or cell.get_text().startswith(text))

@@ -94,4 +94,4 @@ def test_a_page_shows_what_the_runs_recorded(runs):
     shown, _ = page_of(comparison, []).split('<details id="notes">')
     for words in ("restarted with", "Small: crashed", "not reached", "Slow: a &lt;b"):
         assert words in shown
-    assert {note["kind"] for note in to_json(comparison)["remarks"]} == {"setting", "advice", "outcome", "caution"}
+    assert {note["kind"] for note in to_json(comparison)["remarks"]} == {note.kind.value for note in comparison.notes}

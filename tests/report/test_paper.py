@@ -12,12 +12,11 @@ import decentral
 from decentral.errors import ConfigError
 from decentral.report import Run, draw, groups, read_runs, table
 from decentral.report.drawing import size_plots
-from decentral.report.drawing.figures import add_footnotes
 from decentral.report.html import page_of
 from decentral.report.tables.comparison import compared, of_rows
 from decentral.report.tables.latex import latex_table
-from decentral.report.tables.notes import cautions
 from decentral.report.tables.tidy import by_run
+from tests.support.cautions import cautions
 
 TO = {"grad_norm_sq": 1e-10}
 STEPS = {"step_size": 0.1, "mixing_step": 1.0}
@@ -80,14 +79,6 @@ def test_a_study_has_quartiles_on_request_and_one_cost_if_two_are_too_tall(sizes
     many = [replace(row, group=replace(row.group, place={"graph.agents": k})) for k in range(40) for row in rows[:2]]
     assert "rounds" not in latex_table(of_rows(many, TO)) and "taller than a page" not in latex_table(of_rows(many, TO))
     assert "taller than a page" in latex_table(of_rows(many, TO), ["rounds", "bytes"])
-
-
-def test_footnotes_and_legend_lie_below_the_panels(sizes):
-    figure = size_plots.figure(table(sizes), TO)
-    add_footnotes(figure, ["a note"] * 5)
-    figure.draw_without_rendering()
-    note, legend, panel = (part.get_tightbbox() for part in (figure.texts[-1], figure.legends[0], figure.axes[0]))
-    assert 0 <= note.y0 < note.y1 <= legend.y0 < legend.y1 <= panel.y0 + 2
 
 
 @pytest.mark.parametrize(

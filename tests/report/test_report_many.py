@@ -13,7 +13,6 @@ import pytest
 from matplotlib.figure import Figure
 
 import decentral
-from decentral._compat.uneven import uneven
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
 from decentral.report import Group, Row, Run, groups, read_runs, report, show, summary, table
@@ -23,6 +22,7 @@ from decentral.report.drawing.figures import Picture, looks_of
 from decentral.report.drawing.plots import convergence, pictures
 from decentral.report.html import page_of
 from decentral.report.tables.comparison import compared, of_rows
+from decentral.report.tables.differences import uneven
 from decentral.report.tables.latex import latex_table
 from decentral.report.tables.recorded import recorded_notes
 from decentral.report.tables.tidy import by_run, to_csv
@@ -326,7 +326,7 @@ def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
         keys = {"problem": "quadratic", "rounds": 200, "target": {"grad_norm_sq": 1e-2, **more}, "out": str(tmp_path)}
         run = Run.read(decentral.run(decentral.configure(algorithm="atc", step_size=0.2, graph=graph, **keys)).folder)
         to = run.record["target"]
-        return " ".join([*(note.finding for note in recorded_notes(table([run]), to)), *uneven(groups([run]), to)])
+        return " ".join([*(note.finding for note in recorded_notes(table([run]), to)), *uneven(groups([run]))])
 
     assert "only the mean model met the target" in said("ring:16") and not said("complete:16")
     assert "consensus ends at" in said("ring:16", consensus=1e-9)  # the metric that has missed its level

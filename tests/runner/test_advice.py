@@ -11,13 +11,12 @@ from pathlib import Path
 import pytest
 
 import decentral
-from decentral._compat import wrong_start
 from decentral.errors import RunWarning
 from decentral.experiment import load
 from decentral.runner import Reason
 from decentral.runner.judging import advice, findings
 from decentral.runner.outcome import Ending
-from decentral.storage import formats
+from decentral.storage import formats, wrong_start
 from decentral.storage.run_record import RunRecord
 
 CONFIG = """

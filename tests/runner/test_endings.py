@@ -14,6 +14,7 @@ from decentral.errors import RunWarning
 from decentral.experiment import parse
 from decentral.runner.judging import findings, health
 from decentral.storage.run_record import Cause
+from tests.support.watching import Warner
 
 RNG = np.random.default_rng(0)
 X = RNG.normal(size=(200, 4)) * [1, 1, 0.5, 0.2]
@@ -163,7 +164,7 @@ def test_an_error_that_rises_until_a_slow_reference_catches_up_is_no_instability
 def test_a_run_that_is_far_slower_than_expected_warns_once_and_goes_on(monkeypatch):
     ladder(monkeypatch, 0.15)
     forecasts = []
-    watch = runner.progress.Warner()
+    watch = Warner()
     watch.forecast = forecasts.append
     with pytest.warns(RunWarning, match="expected about 50 rounds, but needs about") as caught:
         outcome = run(job(step_size="auto"), watch=watch)

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral._compat.run_records import upgrade
 from decentral.cli.preview import preview
 from decentral.errors import BEGAN_AGAIN, ConfigError
 from decentral.report import Run
+from decentral.storage.record_migration import upgrade
 from decentral.storage.recorder import write_record
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import Inputs, Loss, RunRecord
@@ -112,11 +112,7 @@ def test_no_source_file_reads_the_record_by_strings():
     places = []
     for path in (ROOT / "decentral").rglob("*.py"):
         text = path.read_text(encoding="utf-8")
-        is_definition = path.parent.name in ("storage", "_compat") and path.stem in (
-            "run_record",
-            "run_records",
-            "records",
-        )
+        is_definition = path.parent.name == "storage" and path.stem in ("run_record", "record_migration", "records")
         if is_definition or not any(word in text for word in ("record", ".fact")):
             continue
         nodes = filter(goes_around_the_definition, ast.walk(ast.parse(text)))

@@ -6,8 +6,8 @@ import pytest
 
 from decentral.report import groups, read_runs, table
 from decentral.report.tables.differences import differences
-from decentral.report.tables.notes import cautions
 from decentral.study import grid
+from tests.support.cautions import cautions
 
 LEAD = 'name = "lead", step_size = 0.05, mixing_step = 0.5, reference_step = 1.0'
 DEFAULTS = "another choice starts from its own defaults."

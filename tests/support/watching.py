@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any
 
-from decentral import runner
+from decentral import logs, runner
 
 
 class Watch(runner.Silent):
@@ -29,3 +30,11 @@ class Watch(runner.Silent):
 
 def fail() -> None:
     raise RuntimeError("the power failed")
+
+
+class Warner(runner.Silent):
+    """A watch that issues warnings as `RunWarning`, which `run` also does without a watch."""
+
+    def say(self, sentence):
+        if sentence.startswith("warning: "):
+            logs.to_warnings(logging.WARNING, sentence.removeprefix("warning: "))

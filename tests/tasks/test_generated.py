@@ -20,9 +20,9 @@ from torch.utils.data import default_collate
 
 import decentral
 from decentral.algorithms.parts import WITH_PARTS
-from decentral.runner.progress import Warner
 from decentral.torch import Task
 from tests.all_cases import repetitions
+from tests.support.watching import Warner
 
 COUNT, SEED = map(int, os.environ.get("DECENTRAL_TASKS", f"{repetitions(35, 70)}:0").split(":"))
 SETTINGS = settings(max_examples=COUNT, database=None, deadline=None, suppress_health_check=list(HealthCheck))

@@ -45,7 +45,7 @@ def test_uniform_weights_are_refused():
 )
 def test_saved_states_keep_the_formulas_of_their_release(name, released):
     """The values are those that 0.5.0 computes."""
-    from decentral._compat.join_defaults import with_first_formulas
+    from decentral.torch.loop.choice.defaults_migration import with_first_formulas
     from decentral.torch.loop.ranks.connection import connect
 
     table = {"name": name, "step_size": 1.0, "compressor": "quantize:4"}
@@ -58,7 +58,7 @@ def test_saved_states_keep_the_formulas_of_their_release(name, released):
 
 
 def test_only_a_new_training_measures_the_error_of_top_k():
-    from decentral._compat.join_defaults import formula_marks, with_formulas
+    from decentral.torch.loop.choice.defaults_migration import formula_marks, with_formulas
     from decentral.torch.loop.ranks.connection import connect
 
     table = {"name": "lead", "step_size": 1.0, "compressor": "top-k:300"}

@@ -48,8 +48,6 @@ DASHES = (  # one solid; each other has gaps through which a coinciding curve sh
     (1.6, 3),
 )  # fmt: skip
 MARKERS = "os^DvP><X"
-USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
-"""The methods whose colors are `COLORS`."""
 MANY = 36  # most labels in a legend; beyond that it names only the methods
 LEFT_OUT = 12  # most things that a caption names as left out
 AXES = {cost: COST_WORDS[cost] for cost in COSTS} | {"rounds": "rounds"}
@@ -194,22 +192,6 @@ def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) ->
     )
     for text, name in zip(box.get_texts(), named, strict=True):  # matplotlib < 3.10 drops labels that start with "_"
         text.set_text(name)
-
-
-def add_footnotes(figure: Figure, notes: Sequence[str]) -> None:
-    """Make a figure of your own taller, and write notes below its legend. The figures of a report have none."""
-    width, height = figure.get_size_inches()
-    lines = [line for note in notes for line in wrapped(note, round(20 * width), break_on_hyphens=False).splitlines()]
-    if not lines:
-        return
-    added = 0.11 * len(lines) + 0.04
-    share = added / (height + added)
-    figure.set_size_inches(width, height + added)
-    figure.set_layout_engine("constrained", rect=(0, share, 1, 1 - share))
-    for below in figure.legends:  # an anchor would take the legend out of the layout
-        below.borderaxespad += 72 * added / STYLE["legend.fontsize"]
-    text = for_matplotlib("\n".join(lines))
-    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True)
 
 
 def not_shown(names: Iterable[str]) -> str:

@@ -62,7 +62,6 @@ def heat_map(
     *,
     to: Mapping[str, float] | None = None,
     metric: str | None = None,
-    footnotes: bool = True,
     width: float | None = None,
     at: str | None = None,
     network: str | None = None,
@@ -80,7 +79,6 @@ def heat_map(
         cost: The cost to reach the target, such as "rounds". By default it is the time if that was described, or else the bytes.
         to: The target. By default it is that of the runs.
         metric: A recorded metric whose value replaces the cost.
-        footnotes: Has no effect. The notes belong to the caption.
         width: The width in inches of a figure for a paper. By default the width follows the methods.
         at: A budget in place of the target, such as "end" or "rounds=500".
 
@@ -100,7 +98,7 @@ def heat_map(
     return picture(comparison, cost, width).figure
 
 
-def picture(comparison: Comparison, cost: str = "", width: float | None = None, footnotes: bool = False) -> Picture:
+def picture(comparison: Comparison, cost: str = "", width: float | None = None) -> Picture:
     """Draw the heat map of a comparison. The arguments are those of `heat_map`."""
     rows, networks = comparison.rows, networks_of(comparison.runs)
     cost = cost or ranked_costs(rows)[0]

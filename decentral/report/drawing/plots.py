@@ -65,7 +65,6 @@ STAR: dict[str, Any] = {"marker": "*", "s": 75, "edgecolors": "white", "linewidt
 def pictures(
     runs: Sequence[Run] | Comparison,
     to: Mapping[str, float] | None = None,
-    footnotes: bool = True,
     forecasts: bool = True,
     chosen: Sequence[Plot] = (),
     scales: Scales = AUTOMATIC,
@@ -74,7 +73,6 @@ def pictures(
 
     Args:
         runs: A comparison, or runs to compare at the target `to`.
-        footnotes: Has no effect. Notes belong to the caption.
 
     Raises:
         ConfigError: If no run has recorded a round.

@@ -19,8 +19,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from decentral import estimators
-from decentral._compat import wrong_start
-from decentral._compat.run_records import upgrade
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import UNRELAXED
 from decentral.errors import ConfigError, listed, nearest, unknown
@@ -29,7 +27,8 @@ from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS
 from decentral.roles import flat
-from decentral.storage import formats
+from decentral.storage import formats, wrong_start
+from decentral.storage.record_migration import upgrade
 from decentral.storage.records import DONE, load_record, read_trace
 from decentral.storage.run_record import Cause, RunRecord
 

@@ -7,19 +7,19 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from decentral.errors import need
-from decentral.logs import byte_text, number
+from decentral.logs import number
 from decentral.report.tables.columns import Column, Priority
 from decentral.report.tables.comparison import Comparison, Kind, Note, of_rows
 from decentral.report.tables.differences import tuned_values
 from decentral.report.tables.graph_verdict import graph_verdict
 from decentral.report.tables.notes import UNTUNED
-from decentral.report.tables.rows import SORTS, Row, table
+from decentral.report.tables.rows import Row, table
 from decentral.report.tables.verdict import summary
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-__all__ = ["SORTS", "Row", "byte_text", "number", "show", "summary", "table"]
+__all__ = ["Row", "number", "show", "summary", "table"]
 
 TUNED_HEADINGS = ("method", "setting", "values")
 WIDTH = 80  # of a table in a file or pipe

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from decentral.algorithms.choice import Source
-from decentral.report.reading.groups import Group, in_words, value_in_words
+from decentral.report.reading.groups import Group, in_words, listed, value_in_words
 from decentral.report.reading.keys import ROLES
 from decentral.report.reading.runs import COMPRESSOR, SIZES, Run, flat
 from decentral.report.reading.tuned import how_tuned
@@ -229,3 +229,20 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
         if given:
             lines.append((group.label, group.where, ", ".join(given)))
     return lines
+
+
+def uneven(together: Sequence[Group]) -> list[str]:
+    """Return a text such as "momentum: 0.5 for LEAD; 0 for CEDAS" for each setting in which the methods differ.
+
+    A grid that gives each method the same values has none.
+    """
+    texts = []
+    for key, by_group in differing_values(together).items():
+        methods_by_values: dict[str, list[str]] = {}
+        for method in dict.fromkeys(group.method for group in by_group):
+            values = sorted({value for group, value in by_group.items() if group.method == method})
+            methods_by_values.setdefault(" or ".join(values), []).append(method)
+        if len(methods_by_values) > 1:
+            parts = [f"{values} for {listed(methods)}" for values, methods in methods_by_values.items()]
+            texts.append(f"{COLUMNS.get(key, key)}: {'; '.join(parts)}")
+    return texts

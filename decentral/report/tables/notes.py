@@ -10,7 +10,7 @@ from decentral.experiment import marks
 from decentral.report.note import Kind, Note
 from decentral.report.reading.groups import NAMED_VARIANTS, Group, listed, quoted
 from decentral.report.reading.runs import STUDY, Run, networks_of
-from decentral.report.reading.targets import direction_notes, resolution_notes, shared_target
+from decentral.report.reading.targets import direction_notes, resolution_notes
 from decentral.report.tables import coordinates
 from decentral.report.tables.differences import ABSENT, TUNED, chosen_by, differences
 from decentral.report.tables.recorded import recorded_notes
@@ -36,20 +36,6 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     notes += _special_rows(together)
     notes += direction_notes(runs, sorted({metric for row in rows for metric in row.metrics}))
     return notes + resolution_notes(runs, to)
-
-
-def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
-    """Return notes on results that could mislead, such as the runs' warnings, unused settings, refusals and crashes.
-
-    Args:
-        rows: The rows of the table or figure.
-        reasons: Whether to quote the warnings, and the error of a refusal or a crash.
-    """
-    to = shared_target([run for row in rows for run in row.group.runs])
-    notes = [note for note in notes_on(rows, to) if note.kind.is_caution]
-    if reasons:
-        return [f"{note.text}." for note in notes]
-    return [note.in_paper for note in notes if note.for_paper]
 
 
 def footnotes(together: Sequence[Group]) -> list[str]:

@@ -18,8 +18,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report.reading.groups import Group, groups
 from decentral.report.reading.modelled_time import DEFAULT_T_C, DEFAULT_T_G
 from decentral.report.reading.runs import COSTS, Run, Source, as_runs, cost_named, networks_of
-from decentral.report.reading.targets import chosen, costs_in, finite, least_spent, median_best, spent
-from decentral.report.reading.unrecorded import has_only_start
+from decentral.report.reading.targets import chosen, costs_in, least_spent, median_best, spent
 from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import Bounds, standing
 
@@ -145,13 +144,6 @@ class Row:
                 lowest.append(self.least_costs.get(run, costs).get(cost) or 0.0)
         return float(np.median(lowest or [0.0]))
 
-    def uncertainty(self, cost: str) -> float:
-        """Return the factor by which the `median` may be too high. It is 1 if the target was checked in every round."""
-        median, least = self.median(cost), self.lower_bound(cost)
-        if not (least and median):
-            return 1.0
-        return median / least
-
     def bounds(self, cost: str) -> Bounds | None:
         """Return what the runs show about the median of a cost.
 
@@ -165,22 +157,6 @@ class Row:
         if low == 0 and self.lower_bound("rounds") > 0:
             return None
         return Bounds(low, math.inf)
-
-    def final_values(self, metric: str) -> list[float]:
-        """Return the last value of a metric in each run that has one. It is infinitely bad after a divergence or a crash.
-
-        A run that stopped at its own target for this metric has none: it would only show by how much the last round overshot.
-        """
-        values = []
-        for run, _ in self.told:
-            recorded = finite(run, metric)
-            if run.status in ("diverged", "failed"):
-                values.append(run.sign(metric) * np.inf)
-            elif has_only_start(run, metric):
-                continue
-            elif recorded.size and not (run.status == "target" and metric in (run.run_record.target or {})):
-                values.append(float(recorded[-1]))
-        return values
 
 
 def is_timed(runs: Iterable[Run]) -> bool:

@@ -9,18 +9,18 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from decentral._compat.uneven import uneven
 from decentral.errors import RunWarning, need
 from decentral.experiment.auto_rounds import ESTIMATOR_KEYS
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.reading.keys import varying
 from decentral.report.reading.runs import Run, flat, networks_of, other_versions, read_runs
-from decentral.report.reading.targets import finite, spent, unknown_cost_notes
+from decentral.report.reading.targets import finite, unknown_cost_notes
 from decentral.report.tables.at_budget import what_is_unrecorded
 from decentral.report.tables.comparison import Comparison, Kind, compared, priced
+from decentral.report.tables.differences import uneven
 from decentral.report.tables.recorded import recorded_cause
 
-__all__ = ["by_run", "frame_of", "results", "spent", "to_csv", "to_json"]
+__all__ = ["by_run", "frame_of", "results", "to_csv", "to_json"]
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -129,14 +129,12 @@ def to_json(comparison: Comparison) -> dict[str, Any]:
     if comparison.budget:
         content["at"] = str(comparison.budget)
     content["rows"] = [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
-    content["uneven"] = uneven([row.group for row in comparison.rows], comparison.to)
+    content["uneven"] = uneven([row.group for row in comparison.rows])
     content["uneven"] += [note.text for note in comparison.notes_of(Kind.UNEVEN)]
     content["notes"] = [f"{note.text}." for note in comparison.notes if note.kind.is_caution]
-    # Programs know only the broader kinds.
-    broader_kinds = {Kind.MISS: Kind.OUTCOME, Kind.ASIDE: Kind.CAUTION, Kind.WARNING: Kind.CAUTION}
     content["remarks"] = [
         {
-            "kind": broader_kinds.get(note.kind, note.kind).value,
+            "kind": note.kind.value,
             "who": note.who,
             "finding": note.finding,
             "remedy": [{"method": one.method, "key": one.path, "value": one.value} for one in note.remedy],

@@ -24,15 +24,12 @@ from decentral.autotune.resolve import kept_parameters
 from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, FormatError, InputsChangedError
 from decentral.experiment import Experiment
-from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
-from decentral.preparation.prepare import Loaded, complete, load_problem
-from decentral.preparation.reading import Reading
+from decentral.preparation.prepare import Loaded, complete
 from decentral.roles import Role
 from decentral.runner.outcome import Reason
 from decentral.runner.resuming.changed_inputs import StoredRun, origin
 from decentral.runner.resuming.past import earlier_ending
-from decentral.runner.resuming.recovery import remaining
 from decentral.storage import formats, npz
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, intact, kept
 from decentral.storage.disks import Disks
@@ -387,16 +384,6 @@ def _last_step_size(candidate: Candidate) -> float:
     schedule = Schedule(**(candidate.stored.record.schedule or keys))  # The record has shares in rounds.
     factor = schedule.at(max(checkpoint.round - 1, checkpoint.first))
     return float(checkpoint.parameters["step_size"] * factor)
-
-
-def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
-    """Return the checkpoint that `run` would continue from without changes, or None. For programs of earlier releases."""
-    choice = Choice(e, Disks.find(Ranks(), e.folder), Request(resume=True))
-    while start := choice.propose():
-        loaded = load_problem(remaining(e, start, Ranks()), Ranks(), start, Reading.of(e, start), with_optimum=False)
-        if choice.takes(start, loaded):
-            return start
-    return None
 
 
 def next_restart(record: RunRecord) -> int:

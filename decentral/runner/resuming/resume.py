@@ -8,7 +8,6 @@ from itertools import count
 from typing import Any
 
 from decentral import logs
-from decentral._compat.run_records import upgrade
 from decentral.errors import ConfigError, FolderError, Notice, Topic, several
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
@@ -19,6 +18,7 @@ from decentral.runner.resuming.checkpoint_choice import Request, next_restart
 from decentral.runner.resuming.relabel import relabel
 from decentral.storage import events, final
 from decentral.storage.folder import LOCK_TIMEOUT, Lock
+from decentral.storage.record_migration import upgrade
 from decentral.storage.recorder import unwritable
 from decentral.storage.records import (
     DONE,

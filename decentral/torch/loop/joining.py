@@ -12,7 +12,7 @@ from decentral.algorithms.lt_admm_cc_adamw import label_with
 from decentral.errors import ConfigError
 from decentral.torch import tensors
 from decentral.torch.loop.choice.method import Choice
-from decentral.torch.loop.choice.traits import TRAITS, EngineKind
+from decentral.torch.loop.choice.traits import EngineKind
 from decentral.torch.loop.core.listener import TrainingListener
 from decentral.torch.loop.core.synchronous import SynchronousMembership
 from decentral.torch.loop.core.training import Training
@@ -33,8 +33,6 @@ ENGINES: dict[EngineKind, type[Engine]] = {
     EngineKind.GOSSIP: GossipEngine,
     EngineKind.COMMON_MODEL: CommonModelEngine,
 }
-INSIDE_OPTIMIZER = {name: ENGINES[one.engine] for name, one in TRAITS.items() if one.engine is not EngineKind.FLAT}
-"""The engines by method, as released versions export them."""
 
 
 def engine_of(choice: Choice) -> type[Engine]:

@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 import torch
 
 from decentral import logs
-from decentral._compat import join_defaults as releases
 from decentral.errors import ConfigError
 from decentral.launcher import note_exit, refuse_torchrun
 from decentral.neighborhood import Neighborhood
@@ -24,6 +23,7 @@ from decentral.torch.loop import joining
 from decentral.torch.loop.averaging import MeanInPlace, mean_model
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks import sharded_optimizers
+from decentral.torch.loop.choice import defaults_migration as releases
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options, checked_interval
 from decentral.torch.loop.core.clipping import Progress
@@ -53,7 +53,7 @@ def join(
     This call is COLLECTIVE. All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
-    On a slow link, start with `algorithm="lt-admm-cc", compressor="eden:2", exchange="mean", parts=6, delay=2`.
+    On a slow link, start with `algorithm="lt-admm-cc-inner", compressor="eden:2", exchange="mean", parts=6, delay=2`.
     Without `algorithm`, the other arguments select the method: see docs/pytorch.md#methods-of-join.
 
     Args:
@@ -84,7 +84,7 @@ def join(
         >>> model = torch.nn.Linear(4, 512)
         >>> optimizer = torch.optim.AdamW(model.parameters())
         >>> peers = decentral.torch.join(
-        ...     model, optimizer, algorithm="lt-admm-cc", compressor="eden:2", exchange="mean", parts=6, delay=2
+        ...     model, optimizer, algorithm="lt-admm-cc-inner", compressor="eden:2", exchange="mean", parts=6, delay=2
         ... )
         >>> for _ in range(3):
         ...     optimizer.zero_grad()

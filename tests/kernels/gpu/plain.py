@@ -51,11 +51,11 @@ class CUDADriverError(RuntimeError):
     """As CuPy's."""
 
 
-LOG = """/home/alice/tmp/a1.cubin.cu(3): warning #177-D: variable "x" was declared but never referenced
-/home/alice/tmp/a1.cubin.cu(96): error: identifier "__reduce_max_sync" is undefined
-/home/alice/tmp/a1.cubin.cu(99): error: a second error
+LOG = """/home/account/tmp/a1.cubin.cu(3): warning #177-D: variable "x" was declared but never referenced
+/home/account/tmp/a1.cubin.cu(96): error: identifier "__reduce_max_sync" is undefined
+/home/account/tmp/a1.cubin.cu(99): error: a second error
 
-2 errors detected in the compilation of "/home/alice/tmp/a1.cubin.cu"."""
+2 errors detected in the compilation of "/home/account/tmp/a1.cubin.cu"."""
 
 
 class Cupy(strict.Cupy):

@@ -245,7 +245,7 @@ def test_the_report_names_a_failure_and_nobody(cupy, report, monkeypatch, fault,
     monkeypatch.setattr(gpu_check.bench, "bodies", lambda *_: [])
     passed, text = report()
     assert not passed and "FAILED, CUDA: total<float>" in text and words in text
-    assert not {"alice", getpass.getuser(), os.uname().nodename} & set(re.findall(r"[\w.-]+", text))
+    assert not {"account", getpass.getuser(), os.uname().nodename} & set(re.findall(r"[\w.-]+", text))
 
 
 @pytest.mark.core

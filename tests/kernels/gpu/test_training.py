@@ -65,20 +65,3 @@ def test_a_pass_neither_copies_nor_waits(run, name):
 @pytest.mark.parametrize("name", OPTIONS)
 def test_host_arrays_stay_on_the_cpu_while_a_device_is_selected(run, name):
     cases.check_all_options(runner(), name, 5, np.float32)
-
-
-@pytest.mark.parametrize("admm", [False, True])
-@pytest.mark.parametrize("dtype", REALS)
-def test_the_released_pull_of_a_device_still_works(run, dtype, admm):
-    rng = np.random.default_rng(0)
-    known = rng.integers(-8, 8, (3, 40)).astype(dtype)
-    dual, x, moment = rng.integers(-8, 8, (3, 40)).astype(dtype)
-    gains, weights = np.array([[2], [1], [4]], np.float32), np.array([0.5, 0.25], dtype)
-    ball = np.full(40, 0x3F80, np.uint16) if dtype == np.float32 else np.ones(40, np.float32)  # ones
-    arrays = [kernels.device.give(a.copy()) for a in (known, gains, weights, dual, ball, x, moment)]
-    kernels.device.pull(*arrays, 0.5, 0.5, admm)
-    differences = known[0] - known[1:]
-    change, apart = (weights * [1, 2]) @ differences, weights @ differences
-    change, apart = (2 * change - 1, apart / 2) if admm else (change, apart + 0.5)
-    expected = [dual + change, x - apart, moment + change / 2]
-    np.testing.assert_array_equal([arrays[k].get() for k in (3, 5, 6)], expected)

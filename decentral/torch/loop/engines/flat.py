@@ -16,13 +16,13 @@ import numpy as np
 import torch
 
 from decentral import logs
-from decentral._compat import join_defaults as releases
 from decentral.errors import DivergedError
 from decentral.host import keep_freed_memory
 from decentral.loop import Setup
 from decentral.networks.tensors import layers_of, tensor_of
 from decentral.state import Array
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.choice import defaults_migration as releases
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.coroutine import Rounds
 from decentral.torch.loop.model.parameters import Exchanged, check_sizes

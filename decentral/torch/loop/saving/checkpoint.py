@@ -39,11 +39,10 @@ from typing import Any
 
 import torch
 
-from decentral._compat import join_defaults as releases
-from decentral._compat import training_states as migration
 from decentral.errors import ConfigError, DivergedError
 from decentral.storage import formats
 from decentral.torch import sharding, tensors
+from decentral.torch.loop.choice import defaults_migration as releases
 from decentral.torch.loop.choice.traits import INNER
 from decentral.torch.loop.core.monitor import Agenda
 from decentral.torch.loop.core.training import Iteration, Training
@@ -53,6 +52,7 @@ from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
 from decentral.torch.loop.ranks.membership import Attendance, Phase
 from decentral.torch.loop.saving import frozen, model_state, storage
+from decentral.torch.loop.saving import state_migration as migration
 from decentral.torch.loop.saving.storage import KIND
 from decentral.transport import status
 

@@ -18,7 +18,6 @@ from zlib import crc32
 
 import torch
 
-from decentral._compat import training_states as migration
 from decentral.errors import ConfigError
 from decentral.torch import sharding, tensors
 from decentral.torch.loop.core.training import Training
@@ -27,6 +26,7 @@ from decentral.torch.loop.ranks.agents import Layout
 from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.ranks.sites import Sites
 from decentral.torch.loop.saving import checkpoint, frozen, model_state, storage
+from decentral.torch.loop.saving import state_migration as migration
 from decentral.torch.loop.saving.checkpoint import FOREIGN, checked
 
 Content = dict[str, Any]

@@ -9,7 +9,8 @@ from math import sqrt
 from typing import Any
 
 from decentral import algorithms, logs
-from decentral.algorithms.base import compressor_of, contraction
+from decentral.algorithms.base import compressor_of
+from decentral.algorithms.compression_error import contraction
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
