@@ -32,24 +32,13 @@ HOMES = {
 
 
 LAYERS = {
-    "base": "errors logs host launcher text_files roles registry _version _compat",
+    "base": "errors logs host launcher text_files roles registry _version",
     "core": "kernels state random transport graph compressors neighborhood problems estimators algorithms loop",
     "configuration": "data storage kinds metrics networks experiment timing",
     "runs": "autotune self_check preparation runner",
     "applications": "report testing study linear_model torch integrations cli __main__",
 }
 """The parts of `decentral`, from the bottom up. docs/internals/architecture.md has the picture."""
-SERVED = {
-    "decentral._compat.first_reader": "decentral.data",
-    "decentral._compat.run_records": "decentral.storage",
-    "decentral._compat.wrong_start": "decentral.storage",
-    "decentral._compat.stored_graph": "decentral.preparation",
-    "decentral._compat.step_search": "decentral.autotune",
-    "decentral._compat.uneven": "decentral.report",
-    "decentral._compat.join_defaults": "decentral.torch",
-    "decentral._compat.training_states": "decentral.torch",
-}
-"""The modules for older releases that count as a part of the package that they serve."""
 
 
 def imported(node: ast.AST) -> Iterator[str]:
@@ -75,8 +64,6 @@ def imports() -> dict[str, set[str]]:
 
 def package(module: str) -> str:
     """decentral.compressors of decentral.compressors.quantize."""
-    if module in SERVED:
-        return SERVED[module]
     return ".".join(module.split(".")[: 2 if module.startswith("decentral.") else 1])
 
 
