@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
+from decentral.algorithms import extrapolation
 from decentral.algorithms.abilities import (
     check_masses,
     check_proximal,
@@ -70,6 +71,7 @@ class Setup:
         schedule: The factor on the method's step size in each round, or None for a constant one.
         x_star: The minimizer, shape (d,), if the run records `distance_sq`.
         resolved: The type and the length of a configured run.
+        extrapolate_every: The rounds between two extrapolations of the state, or 0 for none.
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
         choice: The record of how `decentral.setup` chose the parameters, with the source of each.
@@ -91,6 +93,7 @@ class Setup:
     schedule: Schedule | None = None
     x_star: Array | None = None
     resolved: ResolvedRun = None  # type: ignore[assignment]
+    extrapolate_every: int = 0
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
     choice: Choice = field(init=False, default_factory=Choice)
@@ -229,6 +232,9 @@ def rounds(
         )
     check_proximal(method, nonsmooth_of(oracle))
     check_masses(method, hood.mixing)
+    block = setup.extrapolate_every
+    if block and (reason := extrapolation.why_not(method)):
+        raise extrapolation.refusal(reason)
     schedule = (setup.schedule or Schedule()).in_rounds(setup.rounds)
     if setup.schedule is not None:
         check_schedule(method)
@@ -244,6 +250,9 @@ def rounds(
     adapt(oracle, method)
     gradients = for_method(oracle, method, hood)
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
+    if block:
+        history = extrapolation.empty_history(state)
+        state = extrapolation.with_history(state, history)
     if checkpoint is not None:
         begun = 0 if checkpoint.arrays else oracle.evaluations
         checkpoint.restore(state, hood)
@@ -273,6 +282,9 @@ def rounds(
             if undo is not None:
                 undo(state)
         k += 1
+        if block:
+            state = extrapolation.with_history(state, history)  # A round may return a new state.
+            extrapolation.after_round(state, k - setup.first, block, hood)
 
 
 def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:

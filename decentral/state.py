@@ -55,7 +55,7 @@ def _hints(state: type) -> dict[str, Any]:
 
 
 def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
-    """List the arrays of a state dataclass, including nested ones, as (dotted name, kind, array).
+    """List the arrays of a state dataclass, including nested ones and lists of them, as (dotted name, kind, array).
 
     Raises:
         ConfigError: If an array is not annotated as Agents, Known, Arcs or Samples.
@@ -67,6 +67,9 @@ def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
         value = getattr(state, field.name)
         if dataclasses.is_dataclass(value):
             yield from rows(value, f"{prefix}{field.name}.")
+        elif isinstance(value, list) and value and all(map(dataclasses.is_dataclass, value)):
+            for index, item in enumerate(value):
+                yield from rows(item, f"{prefix}{field.name}.{index}.")
         elif value is not None:
             try:
                 kind = _kind(hints[field.name])

@@ -142,6 +142,8 @@ class Algorithm(Protocol):
     """Whether the method's own AdamW leaves those weights in effect. Otherwise they are refused."""
     asynchronous: ClassVar[bool] = False
     """Whether the method keeps its edge variables through lost messages, by `Neighborhood.unless_lost`."""
+    affine_state: ClassVar[bool] = False
+    """Whether any affine combination of its states is a valid state, which allows the key ``extrapolate``."""
     overlaps: ClassVar[bool] = False
     """Whether its exchange runs beside a gradient. Only then does `Neighborhood.later` defer work to the next round."""
     sequential_messages: ClassVar[int] = 1

@@ -89,6 +89,7 @@ class CEDAS(LeadFamily):
     cite: ClassVar[tuple[str, ...]] = ("cedas",)
     step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
     takes_masses: ClassVar[bool] = True
+    affine_state: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         super().__post_init__()

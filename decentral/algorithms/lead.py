@@ -205,6 +205,7 @@ class LEAD(LeadFamily):
     step_units: ClassVar[tuple[str, ...] | None] = ()
     proximal: ClassVar[str] = "Prox-LEAD"
     takes_masses: ClassVar[bool] = True
+    affine_state: ClassVar[bool] = True
 
     def check(self, facts: Facts) -> list[str]:
         warnings = warn_unbiased(self, facts.d)

@@ -184,6 +184,7 @@ class LTADMMCC(Keys):
     step_units: ClassVar[tuple[str, ...] | None] = ()
     proximal: ClassVar[str] = "LT-ADMM-CC"
     takes_masses: ClassVar[bool] = True
+    affine_state: ClassVar[bool] = True
     overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:

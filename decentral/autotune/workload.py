@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import estimators
+from decentral.algorithms import extrapolation
 from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.choice import Origin, Source
@@ -114,6 +115,8 @@ def choose(searches: Searches) -> Workload:
     else:
         chosen = _searched_round(searches, "batch" in open_keys)
     if "batch" in open_keys:
+        least_batch = math.ceil(_samples_to_extrapolate(searches) / local_steps_of(chosen.method))
+        chosen = chosen._replace(batch=max(chosen.batch, least_batch))
         table["batch"] = min(chosen.batch, _largest_batch(searches))
     period = rounds_per_pass(searches.facts.samples, local_steps_of(chosen.method), chosen.batch)
     if "every" in open_keys:
@@ -192,7 +195,7 @@ def _step_limits(searches: Searches, batch: int | None, exact_step: float, lengt
     noisy_step = min(exact_step, _stable_step(facts, step_batch))
     steps = math.ceil(_samples(searches, length / noisy_step, noisy_step, rate) / step_batch)
     if batch is not None:
-        return StepLimits(noisy_step, steps)
+        return StepLimits(noisy_step, max(steps, math.ceil(_samples_to_extrapolate(searches) / batch)))
     if _has_compiled_steps(searches):  # They are cheap, so many small batches are best.
         return StepLimits(exact_step, steps)
     return StepLimits(exact_step, steps=0)
@@ -254,6 +257,14 @@ def _samples(searches: Searches, steps: float, step_size: float, rate: float) ->
     """Return the samples (2) of a round with these steps, in which the error falls at this rate. COLLECTIVE."""
     _, most_samples = _size_range(searches)
     return 2 * rate * most_samples + steps * _stable_batch(searches, step_size)
+
+
+def _samples_to_extrapolate(searches: Searches) -> int:
+    """Return the samples of a round that extrapolate = true asks for, or 0 without that. COLLECTIVE."""
+    if searches.experiment.extrapolate is not True:
+        return 0
+    _, most_samples = _size_range(searches)
+    return extrapolation.least_samples(extrapolation.USUAL_BLOCK, most_samples)
 
 
 def _stable_batch(searches: Searches, step_size: float) -> float:

@@ -118,7 +118,7 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
         table["x0"] = _save_start(as_array(table["x0"]), out)
     short = homes(table.get("algorithm"), table.get("problem"))
     top_keys = set(Experiment.__struct_fields__)
-    top_keys -= {"epochs", "max_rounds"} & short.keys()  # These stay the keys of a user's class that has them.
+    top_keys -= {"epochs", "max_rounds", "extrapolate"} & short.keys()  # A user's class may have such a key.
     for key in [key for key in table if key not in top_keys]:
         if key not in short:
             _refuse(key, table, {*Experiment.__struct_fields__, *short})

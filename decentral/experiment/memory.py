@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from decentral import data, problems
+from decentral.algorithms import extrapolation
 from decentral.data import lazy, scratch, sparse
 from decentral.data.limits import available_memory
 from decentral.errors import ConfigError
@@ -53,15 +56,30 @@ def takes(
         entries = dataset.X.size if sparse.is_sparse(dataset.X) else 0
     copied = entries * (itemsize + 4) if entries else rows * features * itemsize
     d, held = problems.load(e.problem["name"]).size(e.problem, features, classes)
-    arrays = kinds(e.method()[0])
-    vectors = arrays.count("agents") * own + arrays.count("known") * min(agents, own + arcs / ranks)
-    vectors += arrays.count("arcs") * arcs / ranks
+    vectors = state_vectors(e.method()[0], agents, arcs, ranks)
+    history = 0.0
+    if e.extrapolate is True:
+        history = history_numbers(vectors, own, d, rows / ranks, classes)
     return {
         "graph": GRAPH * (agents + arcs),
         "data": whole + copied / ranks,  # all rows, and a copy of the own ones
         "losses": float(own * held * itemsize),
-        "state": 2.0 * vectors * d * itemsize,  # the temporaries of a round double it
+        "state": (2.0 * vectors * d + history) * itemsize,  # the temporaries of a round double it
     }
+
+
+def state_vectors(method: Any, agents: int, arcs: float, ranks: int) -> float:
+    """Estimate the vectors in a method's state on one rank."""
+    own = -(-agents // ranks)
+    arrays = kinds(method)
+    vectors = arrays.count("agents") * own + arrays.count("known") * min(agents, own + arcs / ranks)
+    return vectors + arrays.count("arcs") * arcs / ranks
+
+
+def history_numbers(vectors: float, agents: int, d: int, samples: float, classes: int) -> float:
+    """Estimate the numbers that extrapolation keeps: earlier states with SAGA's table and mean, and the models' changes."""
+    table = samples * (classes if classes > 2 else 1)
+    return extrapolation.MEMORY * ((vectors + 2 * agents) * d + table)
 
 
 def _all_rows(e: Experiment, agents: int, dataset: data.Dataset | None) -> float:

@@ -161,6 +161,7 @@ class TopKeys(Top, frozen=True):
     published: bool = False
     epochs: float = 0.0
     max_rounds: int = 0
+    extrapolate: bool | Literal["auto"] = False
 
 
 class Experiment(Top, frozen=True, dict=True):
@@ -189,6 +190,7 @@ class Experiment(Top, frozen=True, dict=True):
         schedule: The change of the step size from round to round.
         epochs: If it is not 0, the passes over the samples of all agents, in place of `rounds`.
         max_rounds: If it is not 0, the most rounds of all attempts together, for rounds = "auto".
+        extrapolate: Whether the state is extrapolated every few rounds. "auto" does so where it applies.
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -201,6 +203,7 @@ class Experiment(Top, frozen=True, dict=True):
     schedule: Schedule = field(default_factory=Schedule)
     epochs: Annotated[float, Role.STOPPING] = 0.0
     max_rounds: Annotated[int, Role.STOPPING] = 0
+    extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
 
     def __post_init__(self) -> None:
         starts.check(self.x0)

@@ -37,7 +37,15 @@ from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import checks, communication, feature_scales, preconditioning, same_code, sites
+from decentral.preparation import (
+    checks,
+    communication,
+    extrapolation,
+    feature_scales,
+    preconditioning,
+    same_code,
+    sites,
+)
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.graph_migration import StoredGraph
 from decentral.preparation.losses import Losses, of_rank
@@ -260,6 +268,7 @@ def load_problem(
         setup = Setup(method, hood, oracle, problem=problem, data=local.data, placement=hood.placement, f_star=f_star)
         if not e.schedule.is_constant:
             setup.schedule = e.schedule
+        extrapolation.check(e, setup)
         facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
         return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum, list(dict.fromkeys(warnings + logged)))
 
@@ -297,6 +306,7 @@ def complete(
         _use(setup, resolved, e, first)
         results = _search_results(e, setup.method, loaded.cache, searches)
         setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart, history)
+        setup.extrapolate_every = extrapolation.block(e, setup, loaded.sizes, restart)
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
         if resolved.thins_out:

@@ -252,7 +252,7 @@ class Checkpoint(Struct, eq=False):
             *path, last = name.split(".")
             owner = state
             for part in path:
-                owner = getattr(owner, part)
+                owner = owner[int(part)] if isinstance(owner, list) else getattr(owner, part)
             spare = getattr(owner, last)
             if hood.device is not None or any(np.may_share_memory(spare, other) for other in restored):
                 spare = None

@@ -123,6 +123,7 @@ class Cost(JsonObject):
     per_agent: bool = optional(False)  # whether agents or links had times of their own
     overlap: float | None = optional(None)  # the share of a round's gradients that are computed beside its exchange
     messages: int = optional(1)  # that a round sends one after the other
+    extrapolate_every: int = optional(0)  # the rounds between two sums over all agents
     network: str = optional("")  # the network, if the modelled time is in seconds
 
 

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import local_steps_of, with_defaults
+from decentral.algorithms.extrapolation import SUM_BYTES
 from decentral.algorithms.parts import parts_of
 from decentral.estimators.site_batches import each_agent
 from decentral.experiment.network_tables import NetworkTable
@@ -60,7 +61,10 @@ class Plan:
         """Return the gradients and the bytes of all agents together in an average round."""
         count = self.turns.period or WINDOW
         work, messages = self.turns.totals(0, count)
-        return self.traffic.gradients * work / count, self.traffic.nbytes * messages / count
+        nbytes = self.traffic.nbytes * messages / count
+        if self.turns.extrapolate_every:
+            nbytes += 2 * SUM_BYTES * self.turns.graph.n_agents / self.turns.extrapolate_every
+        return self.traffic.gradients * work / count, nbytes
 
 
 @dataclass(frozen=True)
@@ -139,4 +143,4 @@ def _turns(setup: Setup, method: Any, averages: bool) -> Turns:
     failures = NetworkTable(sleep=sleep)
     if hood.meter is not None:
         failures = NetworkTable(hood.meter.loss, hood.meter.burst, sleep)
-    return Turns(weights, method, averages, hood.sum(work), hood.seed, failures)
+    return Turns(weights, method, averages, hood.sum(work), hood.seed, failures, setup.extrapolate_every)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from decentral.algorithms.extrapolation import SUM_BYTES, sums_after
 from decentral.state import Array
 from decentral.timing.cost import RoundCost, price
 from decentral.timing.timeline import Timeline
@@ -72,4 +73,6 @@ class Replay:
             down_bytes = traffic.nbytes * traffic.down_share
             return RoundCost(computing, up_bytes=traffic.nbytes - down_bytes, down_bytes=down_bytes)
         transmissions = turns.transmissions(k)
-        return RoundCost(computing, traffic.nbytes * transmissions, transmissions * self.timeline.pace.messages)
+        latencies = transmissions * self.timeline.pace.messages
+        sum_bytes = SUM_BYTES if sums_after(k + 1, turns.extrapolate_every) else 0
+        return RoundCost(computing, traffic.nbytes * transmissions, latencies, up_bytes=sum_bytes, down_bytes=sum_bytes)

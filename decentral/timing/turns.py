@@ -30,6 +30,7 @@ class Turns:
         work: The gradients of each agent that takes part, up to a common factor.
         seed: The seed of the run.
         failures: The sleep of agents, and the losses of those messages that are sent again.
+        extrapolate_every: The rounds between two sums of an extrapolation, or 0.
     """
 
     weights: MixingMatrix
@@ -38,6 +39,7 @@ class Turns:
     work: Array
     seed: int = 0
     failures: NetworkTable = field(default_factory=NetworkTable)
+    extrapolate_every: int = 0
 
     @property
     def graph(self) -> Graph:
@@ -50,7 +52,7 @@ class Turns:
             return 0
         if self.averages:
             return 1
-        period = 1
+        period = self.extrapolate_every or 1
         if isinstance(self.weights, Changing):
             period = self.weights.period
         if period and self._pairing is not None:

@@ -55,6 +55,7 @@ JOBS = {
         WIDE | {"algorithm": {"name": "diloco", **IN_PARTS}},
         WIDE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS}},
         WIDE | COMPLETE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS, "exchange": "mean", "delay": 3}},
+        CONVEX | {"algorithm": ADMM | {"step_size": 0.5, "estimator": {"name": "saga", "batch": 16}}, "extrapolate": True},
         # These have a search, for their length and for their target. The last evaluates its rows in batches.
         CONVEX | {"algorithm": {"name": "d-psgd"}, "target": {"grad_norm_sq": 1e-9}},
         CONVEX | {"algorithm": {"name": "nids"}, "record": {"checkpoint": 3}},
@@ -115,6 +116,7 @@ EDITS = {
     **each("dtype", "float32", None),
     **each("x0", -0.5),
     **each("published", True, None),
+    **each("extrapolate", "auto", True, None),
     **each("faults", [{"round": 4, "agents": [2]}], [{"round": 6, "agents": [1]}], None),
     **each("graph.topology", "path"),
     **each("graph.agents", 4),

@@ -78,6 +78,16 @@ def test_the_three_clocks_agree(seed, no_search, tmp_path, monkeypatch):
     assert_agreement(configured(tmp_path, method, **keys), tmp_path)
 
 
+def test_the_three_clocks_count_the_sums_of_an_extrapolation(no_search, tmp_path):
+    keys = {"time": {"t_g": 1e-5, "bandwidth": 1e5, "latency": 0.005}}
+    method = {"name": "lead", "compressor": "quantize:4"}
+    extrapolated = configured(tmp_path, method, extrapolate=True, **keys)
+    assert_agreement(extrapolated, tmp_path)
+    plain = configured(tmp_path, method, **keys)
+    slow, fast = (decentral.run(one, try_remedies=False).row["modelled_seconds"] for one in (extrapolated, plain))
+    assert slow > 1.3 * fast
+
+
 LATE = [{"name": "diloco"}, {"name": "lt-admm-cc-inner"}, {"name": "lt-admm-cc-inner", "exchange": "mean"}]
 
 

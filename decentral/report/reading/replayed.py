@@ -9,6 +9,7 @@ import numpy as np
 
 from decentral import estimators
 from decentral.algorithms.abilities import exchanges_mean
+from decentral.algorithms.extrapolation import SUM_BYTES
 from decentral.errors import ConfigError
 from decentral.estimators.site_batches import each_agent
 from decentral.experiment.graphs import topologies
@@ -39,6 +40,8 @@ def seconds_on(network: Network, run: Run, t_g: float) -> FloatArray:
 
     # Some methods exchange before the first round, and some skip rounds. An interval without an exchange is one step.
     rounds = run.column("round")
+    if turns.extrapolate_every:  # Its sums do not travel along the arcs.
+        sent = sent - 2 * SUM_BYTES * agents * np.maximum(rounds // turns.extrapolate_every - 1, 0)
     vectors = np.diff(run.trace.get("vectors", rounds), prepend=0)
     steps = np.maximum(np.minimum(vectors, np.diff(rounds, prepend=0)), 1).astype(np.int64)
     firsts = np.maximum(rounds - steps, 0).astype(np.int64).tolist()
@@ -86,7 +89,8 @@ def _turns(run: Run) -> Turns:
         raise ConfigError(f"{run.folder} has {unknown}, and no record of who took part in each round: {LIVE}")
     if not record.retransmits:
         failures = NetworkTable(sleep=failures.sleep)
-    return Turns(mixing(_graph(run)), method, _averages(run), _work(run), run.settings.get("seed", 0), failures)
+    seed = run.settings.get("seed", 0)
+    return Turns(mixing(_graph(run)), method, _averages(run), _work(run), seed, failures, record.cost.extrapolate_every)
 
 
 def _graph(run: Run) -> Graph:
@@ -122,7 +126,8 @@ def _averages(run: Run) -> bool:
     """Whether the method's messages are means over all agents."""
     if run.built_in_method is not None:
         return run.uses_server or exchanges_mean(run.built_in_method)
-    return bool(run.run_record.down_bytes or run.run_record.cost.cohort_rounds)
+    cost = run.run_record.cost
+    return bool(run.run_record.down_bytes or cost.cohort_rounds) and not cost.extrapolate_every
 
 
 def _work(run: Run) -> FloatArray:

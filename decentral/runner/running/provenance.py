@@ -75,16 +75,9 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     keys = [*method.cite, *([estimator.name] if estimator.name in known else [])]
     label = method.label
     mark = RunRecord.of(marks.described(method, e.graph.topology))
-    departures = [mark.variant]
     if setup.problem.nonsmooth_term is not None:
         label = method.proximal
         keys.append(method.proximal.lower())
-        if method.name == "lt-admm-cc":
-            departures.append("proximal steps")
-    if setup.weights.masses is not None:
-        departures.append("uniform weights")
-    if setup.schedule is not None and method.name == "cedas":  # Its published form is that of the key `decay`.
-        departures.append("rescaled dual")
     agents_of_rank: list[list[int]] = [[] for _ in range(ranks.size)]
     for agent, rank in zip(graph.ids.tolist(), setup.placement, strict=True):
         agents_of_rank[rank].append(agent)
@@ -105,12 +98,17 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         t_g=e.time.t_g, t_c=e.time.t_c, t_server=e.time.t_server, cohort_rounds=cohort_rounds_of(method),
         overlap=pace.overlap, messages=pace.messages,
     )  # fmt: skip
+    freedoms = freedoms_of(method, estimator)
+    if setup.extrapolate_every:
+        cost.extrapolate_every = setup.extrapolate_every
+        freedoms.append("extrapolation")
+        keys.append("anderson")
     plan = recipe.entries(e, setup.resolved)
     return RunRecord(
         format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=e.digest, files=e.files,
         algorithm=method.name, inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
-        variant=", ".join(filter(None, departures)), compressor_reading=mark.compressor_reading,
-        freedoms=freedoms_of(method, estimator),
+        variant=", ".join(filter(None, [mark.variant, *_departures(setup)])), compressor_reading=mark.compressor_reading,
+        freedoms=freedoms,
         open_freedoms=open_freedoms(e, method) if setup.expected is not None and estimator.name != "sgd" else [],
         versions=versions, kernels=kernels.in_words(), threads=kernels.threads,
         gpu_kernels={} if hood.device is None else hood.device.functions.record,  # it grows with later checks
@@ -128,6 +126,20 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         plan=setup.plan, search_failed=setup.search_failed,
         transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings, advised=_advised(setup.warnings),
     )  # fmt: skip
+
+
+def _departures(setup: Setup) -> list[str]:
+    """Return where keys outside the table [algorithm] make the method a variant."""
+    departures = []
+    if setup.problem.nonsmooth_term is not None and setup.method.name == "lt-admm-cc":
+        departures.append("proximal steps")
+    if setup.weights.masses is not None:
+        departures.append("uniform weights")
+    if setup.extrapolate_every:
+        departures.append(f"extrapolated every {setup.extrapolate_every} rounds")
+    if setup.schedule is not None and setup.method.name == "cedas":  # Its published form is that of the key `decay`.
+        departures.append("rescaled dual")
+    return departures
 
 
 def _advised(warnings: list[str]) -> dict[str, object]:

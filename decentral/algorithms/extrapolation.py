@@ -1,0 +1,182 @@
+"""Anderson acceleration of any method whose state allows it, for the key `extrapolate`.
+
+The rounds form *blocks*. Let s_j be the state at the end of block j, and r_j the change of all agents' models in that block.
+After each block, the state is replaced by the combination of the last `MEMORY` states whose changes cancel best:
+
+    w = argmin ‖Σ_j w_j r_j‖² + λ Σ_j w_j² ‖r_j‖²   subject to   Σ_j w_j = 1              (1)
+    s ← Σ_j w_j s_j                                                                       (2)
+
+All agents have the same weights. So references stay equal to their copies, dual variables still sum to zero, and no vector
+is sent. (1) needs only the inner products of the newest change with the others, as one mean over all agents.
+
+Walker, Ni. Anderson acceleration for fixed-point iterations. SIAM J. Numer. Anal. 2011.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from dataclasses import dataclass, fields, make_dataclass
+from functools import cache
+from typing import Any
+
+import numpy as np
+
+from decentral import algorithms
+from decentral.algorithms.base import PLAIN
+from decentral.algorithms.checks import declared
+from decentral.errors import ConfigError
+from decentral.neighborhood import Neighborhood
+from decentral.neighborhood.traffic import HEADER
+from decentral.state import Agents, Array, rows
+
+MEMORY = 10
+RIDGE = 1e-4
+"""λ of (1)."""
+PASSES = 4
+"""A block passes over the data this often. In a shorter one the noise of the samples dominates, and (2) amplifies it."""
+SHORTEST_BLOCK, USUAL_BLOCK, LONGEST_BLOCK = 3, 5, 10
+"""Rounds of a block. An open batch is chosen for the usual number."""
+SUM_BYTES = HEADER + 8 * MEMORY
+"""What an agent sends to the mean after a block, and what it gets back."""
+
+
+@dataclass
+class Block:
+    """The method's state s_j at the end of a block, and the change r_j of the models."""
+
+    end: Any
+    change: Agents
+
+
+@dataclass
+class History:
+    """The last blocks, the newest last. One that has not happened yet has no change, and gets no weight.
+
+    Attributes:
+        start: The models at the start of the current block.
+        products: Each agent's copy of the inner products of the changes, shape (n, MEMORY, MEMORY).
+    """
+
+    blocks: list[Block]
+    start: Agents
+    products: Agents
+
+
+def block_length(samples: int, local_steps: int, batch: int) -> int:
+    """Return the rounds of a block, if the largest agent has this many samples."""
+    return max(SHORTEST_BLOCK, math.ceil(PASSES * samples / (local_steps * min(batch, samples))))
+
+
+def least_samples(block: int, samples: int) -> int:
+    """Return the fewest samples of a round with which `block_length` is at most `block`."""
+    return math.ceil(PASSES * samples / block)
+
+
+def sums_after(done: int, block: int) -> bool:
+    """Whether the agents send their inner products after so many rounds. They drift apart in the first block, so it is left out."""
+    return block > 0 and done % block == 0 and done > block
+
+
+def why_not(method: Any) -> str:
+    """Return why the state of a method cannot be extrapolated, or ""."""
+    if declared(method, "affine_state") is True:
+        return ""
+    able = ", ".join(f'"{name}"' for name in algorithms.NAMES if declared(algorithms.load(name), "affine_state"))
+    return f"{method.label} does not declare affine_state, as {able} do"
+
+
+def refusal(reason: str) -> ConfigError:
+    return ConfigError(f"extrapolate = true does not apply: {reason}. Change that, or leave out extrapolate")
+
+
+@cache
+def _class_with_history(kind: type) -> type:
+    return make_dataclass(kind.__name__, [("extrapolation", History)], bases=(kind,), kw_only=True)
+
+
+def with_history(state: Any, history: History) -> Any:
+    """Return the state with the further field `extrapolation`, so that checkpoints and estimates of memory include it."""
+    if getattr(state, "extrapolation", None) is history:
+        return state
+    values = {field.name: getattr(state, field.name) for field in fields(state)}
+    return _class_with_history(type(state))(**values, extrapolation=history)
+
+
+def empty_history(state: Any) -> History:
+    blocks = [Block(copy.deepcopy(state), np.zeros_like(state.x)) for _ in range(MEMORY)]
+    return History(blocks, state.x.copy(), np.zeros((len(state.x), MEMORY, MEMORY)))
+
+
+def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
+    """Apply (1) and (2) to a state `with_history`, if a block ends after `done` rounds. COLLECTIVE."""
+    history: History = state.extrapolation
+    if sums_after(done, block):
+        hood.settle()
+        _remember(state, history)
+        _add_products(history, done - 1, hood)
+        _combine(state, history.blocks, weights_of(history.products[0]))
+    if done % block == 0:
+        history.start[...] = state.x
+
+
+def _arrays_beside(state: Any, end: Any) -> list[tuple[Array, Array]]:
+    """Pair each array of the method's state with the same one of an earlier state. The history comes last, and has no partner."""
+    return [(array, old) for (_, _, old), (_, _, array) in zip(rows(end), rows(state), strict=False)]
+
+
+def _remember(state: Any, history: History) -> None:
+    """Overwrite the oldest block, and make it the newest."""
+    block = history.blocks.pop(0)
+    history.blocks.append(block)
+    for array, old in _arrays_beside(state, block.end):
+        old[...] = array
+    np.subtract(state.x, history.start, out=block.change)
+
+
+def _add_products(history: History, k: int, hood: Neighborhood) -> None:
+    """Each agent sums its own row, and the mean adds them in order. So the bits do not depend on the ranks. COLLECTIVE."""
+    newest = history.blocks[-1].change.astype(np.float64)
+    own = np.stack([(newest * block.change).sum(axis=1) for block in history.blocks], axis=1)
+    mean = hood.mean(hood.to_neighbors(PLAIN, own, k))
+    hood.vectors -= 1  # Its bytes count, but it is no vector.
+    products = history.products
+    products[:, :-1, :-1] = products[:, 1:, 1:].copy()
+    products[:, -1, :] = mean
+    products[:, :, -1] = mean
+
+
+def weights_of(products: Array) -> Array:
+    """Solve (1) for the inner products of the changes. If the newest change is zero, only its state has a weight."""
+    weights = np.zeros(len(products))
+    lengths = np.sqrt(products.diagonal())
+    if not lengths[-1] > 0 or not np.isfinite(products).all():
+        weights[-1] = 1.0
+        return weights
+    used = np.flatnonzero(lengths)
+    lengths = lengths[used]
+    cosines = products[np.ix_(used, used)] / lengths / lengths[:, None]
+    inverse_lengths = lengths[-1] / lengths
+    weights[used] = _solve(cosines + RIDGE * np.eye(len(used)), inverse_lengths) * inverse_lengths
+    return weights / math.fsum(weights)
+
+
+def _solve(matrix: Array, right: Array) -> Array:
+    """Solve a positive definite system by elimination. LAPACK's bits depend on the processor, and all ranks need the same."""
+    system = np.column_stack([matrix, right])
+    for i in range(len(system)):
+        pivot_row = system[i] / system[i, i]
+        system -= np.outer(system[:, i], pivot_row)
+        system[i] = pivot_row
+    return system[:, -1]
+
+
+def _combine(state: Any, blocks: list[Block], weights: Array) -> None:
+    """Compute (2) from the differences to the newest state, which are small. Two fields may be one array."""
+    ends = [[array for _, _, array in rows(block.end)] for block in blocks]
+    for place, (array, newest) in enumerate(_arrays_beside(state, blocks[-1].end)):
+        step = np.zeros_like(newest)
+        for weight, end in zip(weights[:-1].tolist(), ends, strict=False):
+            if weight:
+                step += weight * (end[place] - newest)
+        np.add(newest, step, out=array)
