@@ -279,6 +279,8 @@ class Experiment(Top, frozen=True, dict=True):
     def roles(self) -> Roles:
         """The roles of this configuration's keys. All keys of a user's method or estimator have that of their table."""
         roles = Roles({**declared(Experiment), **self.kind.roles})
+        roles["data.fewest_rows"] = Declaration(Role.EXECUTION, Hashed.NOWHERE)
+        roles["data.encoding"] = Declaration(Role.EXECUTION, Hashed.IN_DIGEST)  # A stopped run may name it later.
         method = self.algorithm.get("name")
         if method in algorithms.NAMES:
             roles |= declared(algorithms.load(method), "algorithm.")

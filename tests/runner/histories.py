@@ -161,6 +161,8 @@ NOT_EDITED = {
     "record.log": "it needs a file of its own; see test_training_log.py",
     "problem.task": "the histories edit its files",
     "problem.params": "the job takes none",
+    "data.fewest_rows": "it needs sites on several ranks; see tests/data/test_leaks.py",
+    "data.encoding": "it needs a text file; see tests/data/test_released_reading.py",
 }
 
 
