@@ -29,10 +29,13 @@ from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, ne
 from decentral.graph import Graph
 from decentral.registry import is_trusted, own_module
 
-from . import changing, fixed, from_file, links, matrices, randomized
+from . import changing, columns, fixed, from_file, links, matrices, randomized
 
 weights_for = matrices.weights_for
 ENTRIES = links.ENTRIES
+CLEAR_ENDS = columns.CLEAR_ENDS
+is_mixing = links.is_mixing
+named_ends = columns.named_ends
 
 FAMILIES: dict[str, Callable[..., Any]] = {
     "ring": fixed.ring,
@@ -128,7 +131,9 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
         built = graph
         built.name = label
     else:
-        built = Graph.from_networkx(graph, label)
+        built = Graph.from_networkx(
+            graph, label, order="text"
+        )  # Stored runs rebuild the graph, and rely on this order.
     if agents is not None and built.n_agents != agents:
         raise GraphError(
             f'topology "{name}" has {built.n_agents} agents, not {agents}; '

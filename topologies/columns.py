@@ -10,9 +10,10 @@ from itertools import combinations, compress
 import numpy as np
 
 from decentral.errors import GraphError, counted, listed_with_last, nearest
+from decentral.graph.numbering import natural
 
 from .cells import MISSING, numeric
-from .links import Links, components, natural, whole_numbers
+from .links import Links, Options, components, whole_numbers
 
 CLEAR_ENDS = (
     ("source", "target"), ("from", "to"), ("src", "dst"), ("src", "dest"), ("src", "tgt"), ("src", "trg"), ("source", "destination"),
@@ -25,6 +26,10 @@ QUANTITY = re.compile(
     r"(?i)(^|[\W_])(w|weights?|value|cost|length|dist|distance|km|miles|capacity|bandwidth|latency|delay|count|time|timestamp|year)($|[\W_])"
 )
 PRESENCE = re.compile(r"(?i)(is|has)?[\W_]?(connected|connection|linked|link|adjacent|adjacency|edge|exists|present)")
+STATE = re.compile(
+    r"(?i)(^|[\W_]|is)(up|on|ok|active|alive|available|enabled|online|open|state|status|used|valid)($|[\W_])"
+)
+WEIGHT = re.compile(r"(?i)w|weights?|value")
 TRUTH = {"false": 0.0, "no": 0.0, "f": 0.0, "n": 0.0, "true": 1.0, "yes": 1.0, "t": 1.0, "y": 1.0}
 COMPARED = 8
 """The number of leading columns that are checked as alternative endpoints."""
@@ -167,6 +172,21 @@ class _Coverage:
         return cls(between, all_arcs, all_edges)
 
 
+def drop_marked(links: Links, options: Options, what: str) -> None:
+    """Call `drop_absent` with the attribute that `options.mask` names, or else with the weights. This serves every format."""
+    cells = {name: [*map(str, column)] for name, column in links.edge_data.items() if name not in options.measured}
+    if options.mask is None:
+        weights = {f'"{name}"': column for name, column in cells.items() if WEIGHT.fullmatch(name)}
+        if weights and not links.is_masked:
+            drop_absent(links, weights, None, what)
+    elif options.mask and not links.is_masked:
+        if options.mask not in cells:
+            raise GraphError(
+                f"{what}: mask = {options.mask!r} is no attribute of its edges; they have {', '.join(cells) or 'none'}"
+            )
+        drop_absent(links, {f'"{options.mask}"': cells[str(options.mask)]}, f'"{options.mask}"', what)
+
+
 def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | None, what: str) -> None:
     """Remove the links that a further column marks as absent, by 0, false or no.
 
@@ -195,13 +215,14 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
     links.pairs = links.pairs[~absent]
     links.edge_data = {name: [*compress(column, ~absent)] for name, column in links.edge_data.items()}
     links.directed = links.directed or coverage.all_arcs
+    links.is_masked = True
     links.notes.append(f"{counted(int(absent.sum()), 'row')} without an edge, by column {mask}")
 
 
 def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Coverage, what: str) -> str | None:
     """Return the label of the first column that is clearly a mask, or None.
 
-    A column that might be one raises GraphError or sets `links.warning`, depending on how likely that is.
+    A weight or a state with zeros might be one, and raises GraphError. Another flag of the edges sets `links.warning`.
     """
     alone = len(attributes) == 1
     is_matrix = coverage.all_arcs and alone and not coverage.between.all()  # one row for each entry, diagonal included
@@ -212,8 +233,10 @@ def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Cov
                 return name
             continue
         absent = (values == 0) | np.isnan(values) & coverage.all_arcs
-        if not absent[coverage.between].any() or absent.all() or len(values) == len(set(values)) > 2:
-            continue  # also a column that numbers the rows from 0
+        is_named_weight = bool(WEIGHT.fullmatch(name.strip('"')))
+        counts_rows = len(values) > 2 and not is_named_weight and (np.sort(values) == np.arange(len(values))).all()
+        if not absent[coverage.between].any() or absent.all() or counts_rows:
+            continue
         binary = np.isin(values[~absent], 1).all()
         if is_matrix or (binary and PRESENCE.fullmatch(name.strip('"'))):
             return name
@@ -221,11 +244,11 @@ def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Cov
             f"{what}: column {name} is 0 or false in {absent.sum()} of {len(absent)} rows. Set graph.params.mask = {name} "
             "if these rows are not edges, or to false if every row is an edge"
         )
-        unspecific = name.isdecimal() or name.lower() in ('"weight"', '"value"')
         all_pairs = coverage.all_arcs or coverage.all_edges
-        if (all_pairs and (alone or binary)) or (alone and binary and unspecific):
+        is_state = binary and (all_pairs or name.isdecimal() or STATE.search(name))
+        if is_named_weight or name == "3" or is_state or (all_pairs and alone and len(set(values)) < len(values)):
             raise GraphError(advice)
-        if binary or unspecific:
+        if binary:
             links.warning = links.warning or advice
     return None
 

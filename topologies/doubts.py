@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from decentral.errors import GraphError, listing
 
 from .cells import numeric
-from .links import Links
+from .links import Links, Options
 
 GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
 """A number whose point or comma may separate thousands."""
@@ -20,6 +20,7 @@ DIGRAPHS = str.maketrans({"ä": "ae", "ö": "oe", "ü": "ue", "ø": "oe", "å": 
 SEPARATOR = re.compile(r"(?<=[^\W\d_])[ ._'’‐–-]+(?=[^\W_])")
 """Spacing or punctuation within a name, after a letter. Between digits it has a meaning."""
 MOST_SPELLINGS = 5
+LIKE_A_NUMBER = re.compile(r"\d|^[OolI]+$|^-?[Ii]nf")
 
 
 def _plain_forms(name: str) -> Iterator[str]:
@@ -32,8 +33,11 @@ def _plain_forms(name: str) -> Iterator[str]:
         yield SEPARATOR.sub("", without_accents.translate(PLAIN_LETTERS))
 
 
-def warn_of_names(links: Links, what: str) -> None:
-    """Warn if the names of nodes look like typing errors."""
+def check_names(links: Links, options: Options, what: str) -> None:
+    """Raise GraphError if the names of nodes look like typing errors. Nodes that a file declares are taken as they are."""
+    if links.ids or options.spelling == "exact":
+        return
+    advice = 'Correct the file, or set graph.params.spelling = "exact" if each is a node of its own'
     words = [node for node in links.nodes if not numeric([node])]
     spellings: dict[str, list[str]] = {}
     for node in words:
@@ -43,47 +47,35 @@ def warn_of_names(links: Links, what: str) -> None:
         shown = " and ".join(alike[:MOST_SPELLINGS])
         if len(alike) > MOST_SPELLINGS:
             shown += f" (and {len(alike) - MOST_SPELLINGS:,} more)"
-        links.warn(
-            f"{what}: {shown} differ only in case, accents, spacing or punctuation, but are read as different agents"
-        )
-    elif 0 < len(words) <= 2 < len(links.nodes) - len(words):
-        links.warn(f"{what}: the nodes are numbers, except for {listing(words)}; check the lines with these names")
+        raise GraphError(f"{what}: {shown} differ only in case, accents, spacing or punctuation. {advice}")
+    mistyped = [word for word in words if LIKE_A_NUMBER.search(word)]
+    if mistyped and len(words) <= 2 < len(links.nodes) - len(words):
+        raise GraphError(f"{what}: the nodes are numbers, except for {listing(mistyped)}. {advice}")
 
 
 def settle_thousands(links: Links, decimal: str | None, has_semicolons: bool, what: str) -> None:
     """Read edge attributes such as "1.000" and "9,125" with the `decimal` mark, or else with that of the other numbers.
 
-    Warn wherever a point may separate thousands.
+    Raises GraphError if neither says whether a point separates thousands.
     """
     cells = {cell for column in links.edge_data.values() for cell in column if isinstance(cell, str)}
     grouped = {cell for cell in cells if GROUPED.fullmatch(cell)}
     if not grouped:
         return
+    if decimal is None:
+        certain = "".join(cell for cell in cells - grouped if numeric([cell]))
+        doubtful = sorted(cell for cell in grouped if "." in cell)
+        if "," in certain and "." not in certain:
+            decimal = "comma"
+        elif doubtful and ("," in certain or (has_semicolons and "." not in certain)):
+            raise GraphError(
+                f'{what}: the point in "{doubtful[0]}" may be a decimal mark, or separate thousands. '
+                'Set graph.params.decimal = "point" or "comma"'
+            )
     if decimal == "comma":
         _respell(links, {cell: cell.replace(".", "").replace(",", ".") for cell in grouped})
-        return
-    if decimal == "point":
+    elif decimal == "point":
         _respell(links, {cell: cell.replace(",", "") for cell in grouped})
-        return
-    certain = [cell for cell in cells - grouped if numeric([cell])]
-    has_commas = any("," in cell for cell in certain)
-    has_points = any("." in cell for cell in certain)
-    if not has_commas and (has_points or not has_semicolons):
-        return
-    for name, column in links.edge_data.items():
-        rows = [row for row, cell in enumerate(column) if isinstance(cell, str) and cell in grouped and "." in cell]
-        if not rows:
-            continue
-        written = column[rows[0]]
-        if has_commas and not has_points:
-            for row in rows:
-                column[row] = column[row].replace(".", "")
-        links.warn(
-            f'{what}: "{written}" in column "{name}" is read as {float(column[rows[0]]):g}. '
-            "Write all numbers with the same decimal mark, and without thousands separators"
-        )
-    if has_commas and not has_points:
-        _respell(links, {cell: cell.replace(",", ".") for cell in grouped})
 
 
 def _respell(links: Links, spellings: dict[str, str]) -> None:
@@ -93,8 +85,8 @@ def _respell(links: Links, spellings: dict[str, str]) -> None:
                 column[row] = spellings.get(cell, cell)
 
 
-def check_one_row_each(links: Links, rows: list[list[str]], what: str) -> None:
-    """Warn if neighbor lists have several rows for a node. Raise GraphError for the multiline format of networkx."""
+def check_one_row_each(rows: list[list[str]], options: Options, what: str) -> None:
+    """Raise GraphError if neighbor lists with several rows for a node may be edges, or the multiline format of networkx."""
     repeated = [node for node, count in Counter(row[0] for row in rows).items() if count > 1]
     if not repeated or all(len(row) == 2 for row in rows):  # Pairs give the same graph as an edge list.
         return
@@ -103,10 +95,11 @@ def check_one_row_each(links: Links, rows: list[list[str]], what: str) -> None:
             f'{what} is a multiline adjacency list, but graph.params.format = "neighbors" needs a node and its '
             "neighbors in one row. Save it with networkx.write_adjlist or write_edgelist"
         )
-    links.warn(
-        f'{what} is read as neighbor lists, but has several rows for "{repeated[0]}". '
-        'If it is an edge list, set graph.params.format = "edges"'
-    )
+    if options.is_format_assumed:
+        raise GraphError(
+            f'{what} has the extension of neighbor lists, but several rows for "{repeated[0]}". '
+            'Set graph.params.format = "edges" or "neighbors"'
+        )
 
 
 def _is_multiline(rows: list[list[str]]) -> bool:

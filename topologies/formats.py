@@ -8,10 +8,12 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from copy import deepcopy
 from dataclasses import replace
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
+from xml.etree import ElementTree
 
 import numpy as np
 
@@ -30,6 +32,12 @@ ENDS = (("source", "target"), ("from", "to"), ("src", "dst"), ("u", "v"))
 NO_ATTRIBUTES = {"key", "id", "index", *(end for pair in ENDS for end in pair)}  # NetworkX and d3 number the edges
 GML_ENTRY = re.compile(r'"[^"]*"|#.*|\b([A-Za-z]\w*)[ \t]+([^\s"#\[\]]+)')
 """A string, a comment, or a key with a value that is not quoted."""
+GEXF_TYPES = {
+    **dict.fromkeys(("byte", "short", "int", "integer", "long", "biginteger"), "long"),
+    **dict.fromkeys(("float", "double", "bigdecimal"), "double"),
+    "boolean": "boolean",
+}
+"""What NetworkX calls the types of GEXF's attributes. The others, such as lists, are read as text."""
 PAJEK_SECTIONS = ("network", "edges", "arcs", "edgeslist", "arcslist", "matrix")
 
 
@@ -89,27 +97,40 @@ def _standard_entry(entry: re.Match[str]) -> str:
         return f'{key} "{value}"'
 
 
-GRAPHML_NAMESPACE = rb'\1"http://graphml.graphdrawing.org/xmlns"'
-GEXF_NAMESPACE = b'<gexf xmlns="http://www.gexf.net/1.2draft"'
+def _xml(text: str, namespace: str) -> ElementTree.Element:
+    """Parse a document, and move its own elements into the namespace that NetworkX knows. Other programs write others."""
+    root = ElementTree.fromstring(text.lstrip())
+    own = root.tag.rpartition("}")[0]
+    for element in root.iter():
+        found, _, name = element.tag.rpartition("}")
+        if found == own:
+            element.tag = f"{{{namespace}}}{name}"
+    return root
 
 
-def graphml(content: bytes) -> Links:
+def graphml(text: str) -> Links:
     import networkx as nx
 
-    if (count := len(re.findall(rb"<graph[\s>]", content))) > 1:
+    root = _xml(text, "http://graphml.graphdrawing.org/xmlns")
+    if (count := len(root.findall(".//{*}graph"))) > 1:
         raise ValueError(f"it has {count} graphs or nested groups; save one flat graph")
-    # NetworkX knows one namespace. NetLogo and others write their own.
-    content = re.sub(rb"""(<graphml\b[^>]*?\sxmlns=)("[^"]*"|'[^']*')""", GRAPHML_NAMESPACE, content.lstrip(), count=1)
-    return _of_networkx("GraphML", nx.read_graphml(io.BytesIO(content), force_multigraph=True), by_id=True)
+    for key in root.findall("{*}key"):
+        if key.get("for", "all") == "all":  # NetworkX applies a default only if its key is for nodes or for edges.
+            key.set("for", "node")
+            twin = deepcopy(key)
+            twin.attrib |= {"for": "edge", "id": f"{key.get('id')} for edges"}
+            root.append(twin)
+    graph = nx.read_graphml(io.BytesIO(ElementTree.tostring(root)), force_multigraph=True)
+    return _of_networkx("GraphML", graph, by_id=True)
 
 
-def gexf(content: bytes) -> Links:
+def gexf(text: str) -> Links:
     import networkx as nx
 
-    # The versions do not differ in nodes and edges.
-    content = re.sub(rb"""(<gexf\b[^>]*?)\sxmlns=("[^"]*"|'[^']*')""", rb"\1", content.lstrip(), count=1)
-    content = content.replace(b"<gexf", GEXF_NAMESPACE, 1)
-    return _of_networkx("GEXF", nx.read_gexf(io.BytesIO(content)))
+    root = _xml(text, "http://www.gexf.net/1.2draft")  # The versions do not differ in nodes and edges.
+    for attribute in root.iterfind(".//{*}attribute"):
+        attribute.set("type", GEXF_TYPES.get(attribute.get("type", ""), "string"))
+    return _of_networkx("GEXF", nx.read_gexf(io.BytesIO(ElementTree.tostring(root))))
 
 
 class _PajekLink(NamedTuple):
@@ -378,6 +399,8 @@ def _masked(links: Links, records: list[Any], file: Path, options: Options) -> L
         fields = {}
     mask = None if options.mask is None else json.dumps(options.mask, ensure_ascii=False)
     if mask is not None and mask not in fields:
+        if options.mask in links.edge_data:  # a nested field, which `drop_marked` finds
+            return links
         raise ValueError(
             f"mask = {mask} is not a field of its edges; they have {', '.join(fields) or 'only endpoints'}"
         )
@@ -494,13 +517,11 @@ def _rows(rows: list[list[Any]], file: Path, options: Options, kind: str = "JSON
     if not options.format and widths == {len(rows)} and np.array(rows).dtype.kind in "biuf":
         reading = layouts.matrix(np.array(rows, np.float64), file, options)
         readings += [reading] if reading.exact or len(rows) > 3 else []
-    lists = [*_neighbor_readings(cells, options)]
-    readings += lists
+    readings += _neighbor_readings(cells, options)
     has_ends = all(type(end) in (int, str) for row in rows for end in row[:2])
     if options.format == "edges" or (not options.format and widths <= {2, 3} and (has_ends or not readings)):
         links = Links.between(f"{kind} edge list", ([*map(_name, _ends(row))] for row in rows))
         reading = Reading('format = "edges"', links, len(widths) == 1 and is_consistent(links))
-        reading.coincidence = len(rows) > 4 and any(reversed_share(other.links) == 1 for other in lists)
         try:
             _masked(links, rows, file, options)
         except GraphError as error:

@@ -1,22 +1,23 @@
-"""Graphs from files: find a file, decompress and decode it, and choose its reader by content and extension."""
+"""Graphs from files: find a file, and choose its reader by content and extension."""
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
-from importlib import import_module
+from hashlib import sha256
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import numpy as np
 
 from decentral.errors import GraphError, nearest
 from decentral.graph import Graph
+from decentral.text_files import COMPRESSED, content_name, open_binary, open_text
 
-from .doubts import warn_of_names
+from .columns import drop_marked
+from .doubts import check_names
 from .links import Links, Options, assemble, neighbors, of_matrix, refuse_size
 
 __all__ = ["FILES", "READERS", "adjacency_matrix", "find", "is_graph_file", "neighbors", "read", "read_matrix"]
@@ -42,24 +43,24 @@ SIGNATURES = {
 }
 NODE_STARTS = {"GML": r"\bnode\s*\[", "GraphML": r"<node\s", "GEXF": r"<node\s"}
 """What counts the nodes of the formats whose parsers are slow."""
-COMPRESSED = {".gz": "gzip", ".bz2": "bz2", ".xz": "lzma", ".zip": "zipfile"}
-MAGIC = {b"\x1f\x8b": "gzip", b"BZh91AY": "bz2", b"\xfd7zXZ": "lzma"}
+XML_ENCODING = re.compile(rb"""\s*<\?xml[^>]*\sencoding=["']([\w-]+)""")
 UNSUPPORTED = (".dot", ".gv", ".g6", ".mat", ".xlsx", ".xls", ".xml", ".pkl", ".gpickle", ".tgz", ".dat")
 """Extensions that get a message about graph files, and not one about configurations or modules."""
 LARGEST = 1 << 30
 """The largest allowed size in bytes of a decompressed file."""
 CHOICES: dict[str, tuple[Any, ...]] = {
-    "component": ("largest",), "symmetrize": (True, False), "order": ("natural", "text"),
+    "component": ("largest",), "symmetrize": (True, False), "order": ("natural", "text", "listed"),
     "format": ("edges", "neighbors", "matrix", "edge-index", "neighbor-rows", "metis"),
     "header": (True, False), "index": (True, False), "separator": ("tab", "semicolon", "comma", "bar", "space"),
-    "decimal": ("point", "comma"),
+    "decimal": ("point", "comma"), "spelling": ("exact",),
 }  # fmt: skip
 """The values of each of the `Options`."""
 COLUMNS = ("source", "target", "mask")
 """The `Options` that give a column by its name or number."""
+PARAMETERS = (*CHOICES, *COLUMNS, "encoding")
 LAYOUT = {
-    "a table": ("format", "header", "index", "separator", "decimal", *COLUMNS),
-    "JSON": ("format", "mask"),
+    "a table": ("format", "header", "index", "separator", "decimal", "source", "target"),
+    "JSON": ("format",),
     "NumPy arrays": ("format",),
 }
 """The `Options` that only some formats take."""
@@ -81,6 +82,11 @@ def is_graph_file(path: str) -> bool:
                 start = stream.read(1 << 16)
             return bool(start.strip()) and not TOML.search(start)
     return False
+
+
+def name_by_content(content: bytes) -> str:
+    """Return the name of the file to which `configure` saves a graph object."""
+    return f"graph-{sha256(content).hexdigest()[:16]}.json"
 
 
 def read(path: str, /, **params: Any) -> Graph:
@@ -114,14 +120,17 @@ def _graph(path: str, options: Options, given: list[str]) -> Graph:
         if isinstance(links, Graph):
             return links
         refuse_size(len(links.nodes), options.most_nodes, what)
+        drop_marked(links, options, what)
         if links.matrix is None:
-            warn_of_names(links, what)
-        return assemble(links, options, what)
+            check_names(links, options, what)
+        graph = assemble(links, options, what)
+        graph.encoding = options.encoding
+        return graph
     except MemoryError:
         raise GraphError(f"{what} does not fit into the memory of this process. Give a smaller graph") from None
 
 
-def read_matrix(path: str) -> tuple[Any, list[str] | None]:
+def read_matrix(path: str, encoding: str | None = None) -> tuple[Any, list[str] | None]:
     """Return the dense matrix in a file, in any form of an adjacency matrix, and the names of its rows if it has any.
 
     Raises:
@@ -132,8 +141,9 @@ def read_matrix(path: str) -> tuple[Any, list[str] | None]:
     what = f'file "{path}"'
     if not Path(path).is_file():
         raise GraphError(f'cannot read "{path}": there is no such file')
+    options = Options(format="matrix", symmetrize=True, encoding=encoding, encoding_key=None)
     try:
-        links = _parsed(path, Options(format="matrix", symmetrize=True), what, [])
+        links = _parsed(path, options, what, [])
     except MemoryError:
         raise GraphError(f"{what} does not fit into the memory of this process") from None
     if isinstance(links, Graph) or links.matrix is None:
@@ -148,13 +158,19 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
     """The content of a file. `given` are the parameters that the user has set."""
     from . import memory
 
-    file, format = find(path), "a compressed file"
+    file = find(path)
+    format = "a compressed file" if file.suffix.lower() in COMPRESSED else "text"
     try:
-        content, name, notes = _unpacked(file, what)
+        name = content_name(file, GraphError)
+        content = _content(file, what)
         suffix = Path(name).suffix.lower()
-        format = "text"
         binary = READERS.get(suffix) == "NumPy arrays" or content.startswith(b"\x93NUMPY")
-        text = "" if binary else _decoded(content, notes)
+        text = ""
+        if not binary:
+            declaration = XML_ENCODING.match(content)
+            encoding = options.encoding or (declaration[1].decode() if declaration else None)
+            with open_text(file, encoding, options.encoding_key, GraphError) as stream:
+                text = stream.read()
         signed = (format for format, signature in SIGNATURES.items() if re.search(signature, text[:4000]))
         assume_table = options.format or (name != file.name and not suffix)
         by_suffix = READERS.get(suffix, "a table" if assume_table else "")
@@ -170,11 +186,13 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
                 f"{what} {found}; known: {', '.join(READERS)}, each also as {', '.join(COMPRESSED)}{advice}"
             )
         if "\0" in text:
-            raise GraphError(f"{what} is binary, and not {format}; save it as text")
+            raise GraphError(f"{what} is binary or has another encoding, and is not {format}; save it as UTF-8 text")
         for key in given:
             if key in LAYOUT["a table"] and key not in LAYOUT.get(format, ()):
                 raise GraphError(f'{what} is read as {format}, where "{key}" has no effect; leave it out')
         if suffix == ".adjlist" and options.format is None:
+            options = replace(options, format="neighbors", is_format_assumed=True)
+        if format == "JSON" and name == name_by_content(content):  # Its neighbor lists may also fit an edge list.
             options = replace(options, format="neighbors")
         if suffix in (".graph", ".metis") and format == "a table" and options.format is None:
             options = replace(options, format="metis")
@@ -188,8 +206,8 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
         kind = "" if type(error) is ValueError else f"{type(error).__name__}: "
         cause = " ".join(str(error).split()).partition(". If you trust")[0]
         raise GraphError(f'cannot read "{path}" as {format}: {kind}{cause}') from None
-    if isinstance(links, Links):
-        links.notes[:0] = notes
+    if isinstance(links, Links) and name != file.name:
+        links.notes.insert(0, "decompressed")
     return links
 
 
@@ -203,11 +221,13 @@ def _options(path: str, params: dict[str, Any]) -> Options:
                     allowed.append("false")
                 raise GraphError(f'graph file "{path}": {key} = {value!r}; allowed: {", ".join(allowed)}')
             continue
+        if key == "encoding":
+            if not isinstance(value, str) or not value:
+                raise GraphError(f'graph file "{path}": encoding = {value!r}; give a name such as "cp1252"')
+            continue
         if key not in CHOICES:
-            known = [*CHOICES, *COLUMNS]
-            raise GraphError(
-                f'unknown parameter "{key}" of graph file "{path}"; it takes {", ".join(known)}{nearest(key, known)}'
-            )
+            known = f"{', '.join(PARAMETERS)}{nearest(key, PARAMETERS)}"
+            raise GraphError(f'unknown parameter "{key}" of graph file "{path}"; it takes {known}')
         if value not in CHOICES[key] or type(value) is not type(CHOICES[key][0]):
             allowed = [str(choice).lower() for choice in CHOICES[key]]
             raise GraphError(
@@ -248,52 +268,19 @@ def refuse_misspelled(path: str) -> None:
         raise GraphError(f'there is no graph file "{path}"{guess}')
 
 
-def _unpacked(file: Path, what: str) -> tuple[bytes, str, list[str]]:
-    """Return a file's decompressed content, its name without the compression suffix, and notes for `Graph.reading`."""
+def _content(file: Path, what: str) -> bytes:
+    """Return a file's decompressed content, or raise GraphError if it is too large."""
     from . import memory
 
-    with file.open("rb") as plain:
-        start = plain.read(8)
-    suffix = file.suffix.lower()
-    library = next((library for magic, library in MAGIC.items() if start.startswith(magic)), COMPRESSED.get(suffix))
-    if library is None:
-        memory.require(memory.COPIES * file.stat().st_size, what)
-        return file.read_bytes(), file.name, []
     length = 0
-    with _decompressing(file, library) as (stream, _):  # only measured, so that a refusal takes no memory
+    with open_binary(file, GraphError) as stream:  # only measured, so that a refusal takes no memory
         while block := stream.read(1 << 20):
             length += len(block)
             if length > LARGEST:
-                raise ValueError(f"it expands to more than {LARGEST >> 30} GiB")
+                raise GraphError(f"{what} has more than {LARGEST >> 30} GiB of content. Give a smaller graph")
     memory.require(memory.COPIES * length, what)
-    with _decompressing(file, library) as (stream, name):
-        return stream.read(), name, ["decompressed"]
-
-
-@contextmanager
-def _decompressing(file: Path, library: str) -> Iterator[tuple[IO[bytes], str]]:
-    """Open a compressed file, and yield its content as a stream, and the name of that content."""
-    if library != "zipfile":
-        with import_module(library).open(file) as stream:
-            yield stream, file.stem if file.suffix.lower() in COMPRESSED else file.name
-        return
-    with import_module(library).ZipFile(file) as archive:
-        members = [one for one in archive.namelist() if not re.search(r"(?i)/$|^__MACOSX|readme|\.html$", one)]
-        if len(members) != 1:
-            raise ValueError(f"it has {len(members)} files; unpack it, and give one of them")
-        with archive.open(members[0]) as stream:
-            yield stream, members[0]
-
-
-def _decoded(content: bytes, notes: list[str]) -> str:
-    if content.startswith((b"\xff\xfe", b"\xfe\xff")):
-        return content.decode("utf-16")
-    try:
-        return content.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        notes.append("not UTF-8, decoded as Windows-1252")
-        # Windows-1252 leaves five bytes undefined. Escaping them keeps different names distinct.
-        return content.decode("cp1252", "backslashreplace")
+    with open_binary(file, GraphError) as stream:
+        return stream.read()
 
 
 def _links(format: str, content: bytes, text: str, file: Path, options: Options) -> Links | Graph:
@@ -304,8 +291,8 @@ def _links(format: str, content: bytes, text: str, file: Path, options: Options)
         "NumPy arrays": lambda: formats.arrays(content, file, options),
         "JSON": lambda: formats.from_json(text, file, options),
         "Matrix Market": lambda: formats.matrix_market(text, file, options),
-        "GraphML": lambda: formats.graphml(content),
-        "GEXF": lambda: formats.gexf(content),
+        "GraphML": lambda: formats.graphml(text),
+        "GEXF": lambda: formats.gexf(text),
         "GML": lambda: formats.gml(text),
         "Pajek": lambda: formats.pajek(text),
         "DIMACS": lambda: formats.dimacs(text),
@@ -317,6 +304,4 @@ def _links(format: str, content: bytes, text: str, file: Path, options: Options)
 def adjacency_matrix(a: Any, file: Path | str) -> Graph:
     """Return the graph in which i and j are neighbors if a[i, j] is not 0. The diagonal is ignored, so `a` may be a mixing matrix."""
     links = of_matrix(a, file, Options())
-    graph = Graph(len(a), *np.transpose(links.pairs))
-    graph.note = links.warning
-    return graph
+    return Graph(len(a), *np.transpose(links.pairs))

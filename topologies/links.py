@@ -14,6 +14,7 @@ import numpy as np
 from decentral.errors import GraphError, listing
 from decentral.graph import Graph
 from decentral.graph.graph import ListedLinks
+from decentral.graph.numbering import node_order
 
 from .attributes import merged_values, value_of
 
@@ -35,8 +36,11 @@ MOST_ROWS = 2000
 class Options:
     """The parameters of a graph file; see docs/graphs.md.
 
-    The last two are set only for the file of a network. `measured` names the attributes in which 0 or an empty cell
-    does not remove a link, and a file with more than `most_nodes` is refused.
+    Attributes:
+        encoding_key: Where the user sets `encoding`, or None for a file that takes no parameters.
+        is_format_assumed: Whether `format` follows from the extension, and the user has not set it.
+        measured: For the file of a network, the attributes in which 0 or an empty cell does not remove a link.
+        most_nodes: For the file of a network, the largest allowed number of nodes.
     """
 
     component: str | None = None
@@ -50,6 +54,10 @@ class Options:
     mask: str | int | None = None
     separator: str | None = None
     decimal: str | None = None
+    spelling: str | None = None
+    encoding: str | None = None
+    encoding_key: str | None = "graph.params.encoding"
+    is_format_assumed: bool = False
     measured: tuple[str, ...] = ()
     most_nodes: int | None = None
 
@@ -69,6 +77,7 @@ class Links:
         notes: The reader's other decisions. They go into `Graph.reading`, which is compared when a run resumes.
         warning: What the user should check.
         ignores_weights: Whether the warning is that the file looks like a mixing matrix, whose weights are not used.
+        is_masked: Whether the links that a column marks as absent were removed.
         positions: The coordinates of the nodes, if the file has them.
         matrix: The entries, dense or sparse, if the file is a matrix.
         labeled: Whether that matrix names its rows.
@@ -86,16 +95,13 @@ class Links:
     notes: list[str] = field(default_factory=list)
     warning: str = ""
     ignores_weights: bool = False
+    is_masked: bool = False
     positions: list[Any] | None = None
     matrix: Any = None
     labeled: bool = False
     edge_data: dict[str, list[Any]] = field(default_factory=dict)
     node_data: dict[str, list[Any]] = field(default_factory=dict)
     ids: list[str] | None = None
-
-    def warn(self, text: str) -> None:
-        """Add a warning to those that the file already has."""
-        self.warning = f"{self.warning}\n{text}" if self.warning else text
 
     @classmethod
     def between(cls, format: str, edges: Iterable[Sequence[str]], nodes: Iterable[str] = (), **more: Any) -> Links:
@@ -120,12 +126,6 @@ def whole_numbers(words: Sequence[str]) -> list[int] | None:
     return [int(float(word)) if "e" in word.lower() else int(word.partition(".")[0]) for word in words]
 
 
-def natural(name: str) -> tuple[list[Any], str]:
-    """A sort key in which runs of digits count by their value, n2 before n10, and all else as in `sorted`."""
-    parts = re.findall(r"([0-9]{1,100})|(.)", name, re.DOTALL)
-    return [("0", int(digits)) if digits else (other, 0) for digits, other in parts], name
-
-
 def components(n: int, pairs: Any) -> Any:
     """(n,) the number of the connected component of each node."""
     from scipy.sparse import coo_array, csgraph
@@ -139,7 +139,8 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
     n, notes = len(links.nodes), [links.format, *links.notes]
     if not n:
         raise GraphError(f"{what} has 0 agents: it lists no node and no edge")
-    order = _order(links, options.order)
+    how = "listed" if links.ordered else options.order
+    order = node_order(links.nodes, how)
     names = [(links.names or links.nodes)[i] for i in order]
     tail, head = np.argsort(order)[links.pairs].T
     loops = tail == head
@@ -181,7 +182,7 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
     _attach_attributes(graph, links, [order[i] for i in agents])
     graph.set_names([names[i] for i in agents])
     graph.left_out = tuple(names[i] for i in np.flatnonzero(~kept))
-    if order != _order(links, "text" if options.order == "natural" else "natural"):
+    if how != "listed" and order != node_order(links.nodes, "text" if how == "natural" else "natural"):
         graph.order = options.order
         notes.append(
             "names in natural order (2 before 10)" if graph.order == "natural" else "names in text order (10 before 2)"
@@ -210,19 +211,6 @@ def _attach_attributes(graph: Graph, links: Links, nodes: list[int]) -> None:
         forward = np.flatnonzero(graph.tail < graph.head)
         edges = np.searchsorted(forward, np.minimum(arcs, graph.reverse[arcs])).tolist()
         graph.edge_attributes = {name: merged_values(cells, edges, len(forward)) for name, cells in values.items()}
-
-
-def _order(links: Links, how: str) -> list[int]:
-    """The node of each agent."""
-    keys: list[Any] = links.nodes
-    if links.ordered:
-        return list(range(len(keys)))
-    if all(key.removeprefix("-").isdecimal() for key in keys):
-        keys = [int(key) for key in keys]
-    elif how == "natural":
-        decimals = all(re.fullmatch(r"-?\d+(\.\d+)?", key) for key in keys)
-        keys = [(float(key), key) if decimals else natural(key) for key in keys]
-    return sorted(range(len(keys)), key=keys.__getitem__)
 
 
 def refuse_size(nodes: int, most: int | None, what: str) -> None:
@@ -255,7 +243,7 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
         "adjacency matrix", names or [*map(str, range(len(a)))], np.argwhere(joined), twice=True, ordered=True
     )
     links.matrix, links.labeled = a, names is not None
-    if np.diag(a).any() and mixes:
+    if mixes:
         links.warning = f'{file} looks like a mixing matrix, and only its edges are used: graph.weights = "{file}" takes its weights, too'
         links.ignores_weights = True
     if np.diag(a).any():
@@ -265,8 +253,13 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     return links
 
 
+def is_mixing(a: Any) -> bool:
+    """Whether the rows of a matrix hold weights that sum to 1."""
+    return bool(np.allclose(a.sum(axis=1), 1, atol=1e-6)) and not np.isin(a, (0, 1)).all()
+
+
 def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, bool]:
-    """Return which agents are neighbors in an adjacency matrix, and whether it may be a mixing matrix.
+    """Return which agents are neighbors in an adjacency matrix, and whether it is a mixing matrix.
 
     Args:
         a: The matrix, shape (N, N).
@@ -274,7 +267,7 @@ def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, boo
         one_way: Whether to accept a nonzero a[i, j] where a[j, i] is zero.
 
     Returns:
-        A boolean matrix (N, N) that is true for neighbors, and whether all rows of `a` sum to 1.
+        A boolean matrix (N, N) that is true for neighbors, and `is_mixing(a)`.
 
     Raises:
         GraphError: The matrix is not square, has invalid entries, or has a link in only one direction.
@@ -282,7 +275,7 @@ def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, boo
     what = f'graph file "{file}"' if isinstance(file, Path) else file
     if a.ndim != 2 or a.shape[0] != a.shape[1] or a.dtype.kind not in "biuf":
         raise GraphError(f"{what} holds {a.dtype} of shape {a.shape}; an adjacency matrix has shape (N, N) and numbers")
-    mixes = np.allclose(a.sum(axis=1), 1, atol=1e-6)
+    mixes = is_mixing(a)
     off_diagonal = a[~np.eye(len(a), dtype=bool)]
     # A matrix with both signs and no zeros probably uses negative entries for missing edges.
     signed = off_diagonal.all() and off_diagonal.min(initial=0) < 0 < off_diagonal.max(initial=0) and not mixes

@@ -15,11 +15,13 @@ from .from_file import read_matrix
 def weights_for(graph: Graph, path: str) -> Any:
     """Return the matrix of a file, with its rows and columns in the order of the agents of `graph`.
 
+    The file has the encoding of the graph's file.
+
     Raises:
         GraphError: The file holds no matrix, or its names are not those of the graph's nodes.
     """
     try:
-        matrix, labels = read_matrix(path)
+        matrix, labels = read_matrix(path, graph.encoding)
     except GraphError as error:
         raise GraphError(f"graph.weights: {error}") from None
     if labels is None or len(labels) != graph.n_agents:  # `mixing` refuses another size

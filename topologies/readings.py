@@ -20,14 +20,12 @@ class Reading:
         keys: The entries of graph.params that select it.
         exact: Whether it explains every cell, with nothing to drop, merge or complete.
         objection: Why it cannot be accepted as it is. It still counts against other readings.
-        coincidence: Whether it leaves a pattern of the whole file to chance. It is then only mentioned in a warning.
     """
 
     keys: str
     links: Links
     exact: bool
     objection: str = ""
-    coincidence: bool = False
 
 
 def choose(readings: list[Reading], options: Options, what: str) -> Links:
@@ -43,15 +41,12 @@ def choose(readings: list[Reading], options: Options, what: str) -> Links:
         best: list[tuple[Reading, Graph | None]]
         best = [(reading, graph) for reading, graph in found if reading.exact and graph]
         best = best or [(reading, graph) for reading, graph in found if reading.exact or graph] or found[:1]
-        likely = [(reading, graph) for reading, graph in best if not reading.coincidence] or best
-        choices = "".join(f"\n  {_described(reading, graph)}" for reading, graph in best)
-        if all(reading.objection for reading, _ in likely):
-            raise GraphError("\n".join(dict.fromkeys(reading.objection for reading, _ in likely)))
-        if _differ(likely):
+        if all(reading.objection for reading, _ in best):
+            raise GraphError("\n".join(dict.fromkeys(reading.objection for reading, _ in best)))
+        if len({graph and graph.edges.tobytes() for _, graph in best}) > 1:
+            choices = "".join(f"\n  {_described(reading, graph)}" for reading, graph in best)
             raise GraphError(f"{what} is ambiguous. Set one of these:{choices}")
-        readings = sorted((reading for reading, _ in likely), key=lambda reading: bool(reading.objection))
-        if _differ(best):
-            readings[0].links.warning = f"{what} is read with {readings[0].keys}. To be sure, set one of:{choices}"
+        readings = sorted((reading for reading, _ in best), key=lambda reading: bool(reading.objection))
     if readings[0].objection:
         raise GraphError(readings[0].objection)
     return readings[0].links
@@ -62,10 +57,6 @@ def _connected_graph(links: Links, options: Options) -> Graph | None:
         return assemble(links, replace(options, symmetrize=True), "")
     except GraphError:
         return None
-
-
-def _differ(found: list[tuple[Reading, Graph | None]]) -> bool:
-    return len({graph and graph.edges.tobytes() for _, graph in found}) > 1
 
 
 def _described(reading: Reading, graph: Graph | None) -> str:

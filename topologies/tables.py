@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -44,7 +43,7 @@ def table(text: str, file: Path, options: Options) -> Links:
         options = replace(options, format=options.format or "edges")
     if options.format == "neighbors":
         links = _neighbor_lists(rows, _has_list_header(rows, options))
-        doubts.check_one_row_each(links, [*map(_filled, rows)], what)
+        doubts.check_one_row_each([*map(_filled, rows)], options, what)
         return links
     if options.format is None and rows and all(map(_has_colon, rows)):
         layouts.refuse_columns(dict(map(_node_and_neighbors, rows)), what)
@@ -426,15 +425,8 @@ def _edge_readings(rows: list[Row], what: str, options: Options) -> list[Reading
             whole = _readings_of_columns(rows, None, [], what, options)
             for reading in whole:
                 reading.keys += ", header = false"
-                reading.coincidence = _has_gaps(reading.links) and not _has_gaps(below[0].links)
             return below + whole
     return below
-
-
-def _has_gaps(links: Links) -> bool:
-    """Return whether the nodes are integers that are not consecutive."""
-    ids = whole_numbers(links.nodes) or [0]
-    return max(ids) - min(ids) >= len(ids)
 
 
 def _numbers_columns(rows: list[Row]) -> bool:
@@ -462,12 +454,9 @@ def _readings_of_columns(
         "Add a header with source and target, or set graph.params.index = true or false"
     )
     plain = _edge_list(rows, header, nodes, ends, what, options)
-    if not indexed.exact or len(rows[0].cells) > len(rows) + 2:
+    has_one_weight = len({row.cells[2] for row in rows}) == 1 and rows[0].cells[2] not in plain.links.nodes
+    if not indexed.exact or has_one_weight or len(rows[0].cells) > len(rows) + 2:
         return [plain]
-    is_path = all(row.cells[1] == following.cells[0] for row, following in pairwise(rows))
-    repeats_weights = len({row.cells[2] for row in rows}) < len(rows)
-    has_pattern = (is_path and repeats_weights) or reversed_share(_neighbor_lists(rows, False)) == 1
-    indexed.coincidence = _has_gaps(indexed.links) or (has_pattern and len(rows) > 4)
     return [plain, indexed]
 
 
@@ -529,6 +518,7 @@ def _takes_header(rows: list[Row], what: str, options: Options) -> bool:
     if options.header is not None:
         return options.header
     by_name = any(isinstance(column, str) for column in (options.source, options.target, options.mask))
+    by_name = by_name and options.mask not in rows[0].attributes
     return by_name or _has_header(rows, what)
 
 
@@ -584,7 +574,7 @@ def _apply_other_columns(
             refuse_other_ends(columns, ends, header, what)
         used = [label(i, header) for i in ends]
         links.notes.append(f"columns {used[0]} and {used[1]} used, {counted(width - 2, 'other')} left out")
-    if options.mask:
+    if options.mask and not any(options.mask in row.attributes for row in rows):
         masking = position("mask", options.mask, header, width, what)
         drop_absent(links, {label(masking, header): columns[masking]}, label(masking, header), what)
     elif options.mask is None and width > 2:

@@ -127,7 +127,7 @@ def _as_file(key: str, value: Any, keys: dict[str, Any]) -> Any:
         return graph_table(value, keys)
     if key == "graph.topology":
         graph = graph_table(value, keys)
-        if graph.keys() - {"topology", "label"}:
+        if "weights" in graph or graph.get("params", {}).get("order", "natural") != "natural":
             raise ConfigError(
                 'a graph under "graph.topology" has weights or an order of its own: give it under "graph"'
             )

@@ -1,9 +1,14 @@
-"""Turn a networkx graph, a matrix or a list of edges into a file and the table [graph] that names it."""
+"""Turn a networkx graph, a matrix, a data frame or a list of edges into a file and the table [graph] that names it.
+
+The file keeps the names of the nodes, so that rows of data and of weights find their nodes as with a file of the user.
+"""
 
 from __future__ import annotations
 
 import json
+import re
 from hashlib import sha256
+from numbers import Real
 from pathlib import Path
 from typing import Any
 
@@ -11,51 +16,70 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, listed
-from decentral.experiment.graphs import name_by_content, topologies
+from decentral.experiment import graph_frames
+from decentral.experiment.graphs import topologies
 from decentral.experiment.object_files import write_once
 from decentral.graph import Graph
 from decentral.graph.attributes import of_agents, of_arcs
+from decentral.graph.numbering import node_order
 from decentral.state import Array
 from decentral.storage.folder import write_text
 
 log = logs.Logger(__name__, stderr=True)
+UNSTABLE_NAME = re.compile(r" at 0x[0-9a-f]+>|frozenset\(")
+"""Marks the text of a node that differs from one process to the next."""
 
 
 def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str]) -> Any:
-    """Return the table [graph]. A graph object is saved to a file, which has the names of its nodes if `names` is true.
+    """Return the table [graph]. A graph object and an array of weights are saved to files.
 
-    `attributes` has the attributes to save with it, by the key of [time] that names them.
+    `attributes` has the attributes to save with the graph, by the key of [time] that names them.
     """
     table = dict(graph) if isinstance(graph, dict) else {"topology": graph}
     topology, weights = table.get("topology", ""), table.get("weights")
-    if (
-        weights is None
-        and (a := _matrix(topology)) is not None
-        and topologies.from_file.adjacency_matrix(a, "the array").note
-    ):
-        weights = a  # it is a mixing matrix
+    if weights is None and (a := _matrix(topology)) is not None and topologies.is_mixing(a):
+        weights = topology  # it is a mixing matrix
     matrix = weights.get("matrix") if isinstance(weights, dict) else weights
     if matrix is not None and not isinstance(matrix, str):
-        rows = _mixing_matrix(matrix)
-        place = out / f"weights-{sha256(rows.tobytes()).hexdigest()[:16]}.csv"
-        text = "".join(" ".join(map(repr, row)) + "\n" for row in rows.tolist())
-        table["weights"] = {"name": "given", "matrix": write_once(place, lambda: write_text(place, text))}
-    if hasattr(topology, "adj") and (name := " ".join(str(topology.name or "").split())):  # a graph of networkx
-        table.setdefault("label", name)
-    if not isinstance(topology, str):
-        text = json.dumps(content := _content(topology, names, attributes))
-        path = out / name_by_content(text.encode())
-        table["topology"] = "file:" + write_once(path, lambda: write_text(path, text))
-        if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
-            table["params"] = _order(path, [node["id"] for node in content["nodes"]]) | table.get("params", {})
+        table["weights"] = {"name": "given", "matrix": _saved_weights(matrix, out)}
+    if hasattr(topology, "adj") and hasattr(topology, "is_directed") and (name := str(topology.name or "").split()):
+        table.setdefault("label", " ".join(name))
+    if isinstance(topology, str):
+        return table
+    if graph_frames.is_frame(topology) and _matrix(topology) is None:
+        text = graph_frames.as_csv(topology)
+        table["topology"] = "file:" + _saved(out / f"graph-{sha256(text.encode()).hexdigest()[:16]}.csv", text)
+        return table
+    content = _content(topology, attributes, table.get("params", {}).get("mask"))
+    text = json.dumps(content)
+    table["topology"] = "file:" + _saved(out / topologies.from_file.name_by_content(text.encode()), text)
+    if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
+        names = [node["id"] for node in content["nodes"]]
+        is_natural = node_order(names) == list(range(len(names)))
+        table["params"] = {"order": "natural" if is_natural else "listed"} | table.get("params", {})
     return table
+
+
+def _saved(path: Path, text: str) -> str:
+    return write_once(path, lambda: write_text(path, text))
+
+
+def _saved_weights(weights: Any, out: Path) -> str:
+    """Save a mixing matrix, with the labels of a frame, and return the path."""
+    rows = _mixing_matrix(weights)
+    if not graph_frames.is_frame(weights):
+        text = "".join(" ".join(map(repr, row)) + "\n" for row in rows.tolist())
+        return _saved(out / f"weights-{sha256(rows.tobytes()).hexdigest()[:16]}.csv", text)
+    names, rows = graph_frames.labeled(weights, rows)
+    text = json.dumps({"nodes": names, "matrix": rows.tolist()})
+    return _saved(out / f"weights-{sha256(text.encode()).hexdigest()[:16]}.json", text)
 
 
 def _mixing_matrix(weights: Any) -> Array:
     """Return the value of `weights` as a square array, or raise ConfigError."""
     allowed = "give the name of a mixing matrix, or an (N, N) array for N agents. It does not weight samples or classes"
     try:
-        rows = np.asarray(weights, np.float64)
+        rows = np.asarray(graph_frames.cells(weights) if graph_frames.is_frame(weights) else weights, np.float64)
     except (TypeError, ValueError):
         raise ConfigError(f"weights is the mixing matrix of the graph, and is no array of numbers: {allowed}") from None
     if rows.ndim != 2 or rows.shape[0] != rows.shape[1]:
@@ -63,59 +87,89 @@ def _mixing_matrix(weights: Any) -> Array:
     return rows
 
 
-def _order(path: Path, names: list[str]) -> dict[str, str]:
-    """The parameter with which a graph file is read with its agents in this order."""
-    for order in ("natural", "text"):
-        if topologies.from_file.read(str(path), order=order).names == tuple(names):
-            return {"order": order}
-    raise ConfigError(
-        f"graph: the data refer to nodes by name, and {listed(names, 5)} cannot be ordered: use strings as the names of all nodes"
-    )
+def _content(topology: Any, attributes: dict[str, str], mask: Any) -> Any:
+    """Return a graph as JSON values: adjacency lists, named nodes and links, or the edges of each round if it is time-varying.
+
+    The links keep the attribute `mask`, and weights of which one is 0, so that the reader decides which are edges.
+    """
+    graph = _graph(topology)
+    if graph is None:
+        return [_round(one) for one in topology]
+    kept = {name: values for name, values in graph.edge_attributes.items() if name == mask}
+    weights = graph.edge_attributes.get("weight", [])
+    if any(isinstance(weight, Real) and weight == 0 for weight in weights):
+        kept["weight"] = weights
+    has_names = graph.names is not None and not any(map(UNSTABLE_NAME.search, graph.names))
+    if not (attributes or kept or has_names):
+        return [graph.neighbors(i).tolist() for i in range(graph.n_agents)]
+    nodes: list[Any] = list(range(graph.n_agents))
+    if graph.names and has_names:
+        nodes = [graph.names[i] for i in graph.ids]
+    links = [{"source": nodes[i], "target": nodes[j]} for i, j in graph.edges.tolist()]
+    records = [{"id": name} for name in nodes]
+    for name, cells in kept.items():
+        for link, cell in zip(links, cells, strict=True):
+            link[name] = None if cell is None else str(cell)
+    for key, name in attributes.items():
+        if key == "speed":
+            owners = records
+            values = of_agents(graph, name, "time.speed")
+        else:
+            owners = links
+            values = of_arcs(graph, name, f"time.{key}")[graph.tail < graph.head]
+        for owner, value in zip(owners, values.tolist(), strict=True):
+            owner[name] = value
+    return {"nodes": records, "links": links}
 
 
-def _content(topology: Any, names: bool, attributes: dict[str, str]) -> Any:
-    """Return a graph as JSON values: adjacency lists, named nodes and links, or the edges of each round if it is time-varying."""
+def _graph(topology: Any) -> Graph | None:
+    """Return the graph of an object, or None for a list with a graph for each round."""
     import networkx as nx
 
-    graph = topology
+    if isinstance(topology, Graph):
+        return topology
     if (a := _matrix(topology)) is not None:
-        graph = topologies.from_file.adjacency_matrix(a, "the array")
-    elif (edges := _edges(topology)) is not None:
-        graph = nx.Graph([edge[:2] for edge in edges])
+        if not graph_frames.is_frame(topology):
+            return topologies.from_file.adjacency_matrix(a, "the array")
+        names, a = graph_frames.labeled(topology, a)
+        graph = topologies.from_file.adjacency_matrix(a, "the frame")
+        graph.set_names(names)
+        return graph
+    if (edges := _edges(topology)) is not None:
+        topology = nx.Graph(map(_with_attributes, edges))
     elif isinstance(topology, list | tuple) and topology:
-        return [_round(one) for one in topology]
-    if not hasattr(graph, "edges"):
+        return None
+    if not hasattr(topology, "edges"):
         allowed = 'a networkx graph, an adjacency matrix, a list of edges, or a name such as "ring:16"'
         raise ConfigError(f"graph = {topology!r:.50}: give {allowed}")
-    if not isinstance(graph, Graph):
-        graph = Graph.from_networkx(graph)
-        if graph.note:
-            log.warning(graph.note)
-    if attributes or (names and graph.names):
-        nodes: list[Any] = list(range(graph.n_agents))
-        if names and graph.names:
-            nodes = [graph.names[i] for i in graph.ids]
-        links = [{"source": nodes[i], "target": nodes[j]} for i, j in graph.edges.tolist()]
-        records = [{"id": name} for name in nodes]
-        for key, name in attributes.items():
-            if key == "speed":
-                owners = records
-                values = of_agents(graph, name, "time.speed")
-            else:
-                owners = links
-                values = of_arcs(graph, name, f"time.{key}")[graph.tail < graph.head]
-            for owner, value in zip(owners, values.tolist(), strict=True):
-                owner[name] = value
-        return {"nodes": records, "links": links}
-    return [graph.neighbors(i).tolist() for i in range(graph.n_agents)]
+    graph = Graph.from_networkx(topology)
+    if graph.note and edges is None:
+        log.warning(graph.note)
+    return graph
+
+
+def _with_attributes(edge: list[Any]) -> tuple[Any, Any, dict[str, Any]]:
+    """Return an edge as NetworkX takes it. An array with weights holds the numbers of its nodes as floats."""
+    tail, head = (int(end) if isinstance(end, float) and end.is_integer() else end for end in edge[:2])
+    if len(edge) == 2:
+        return tail, head, {}
+    return tail, head, edge[2] if isinstance(edge[2], dict) else {"weight": edge[2]}
 
 
 def _round(graph: Any) -> list[Any]:
     """The edges of a round, with their weights where a mixing matrix or a list gives them."""
     if (a := _matrix(graph)) is not None:
+        names: list[Any] = list(range(len(a)))
+        if graph_frames.is_frame(graph):
+            labels, a = graph_frames.labeled(graph, a)
+            if set(labels) != set(map(str, names)):
+                raise ConfigError(f"graph: a round has the nodes {listed(labels, 5)}: call them 0 to {len(a) - 1}")
+            names = [int(label) for label in labels]
         joined, mixes = topologies.from_file.neighbors(a, "the array")
         pairs = np.argwhere(np.triu(joined)).tolist()
-        return [[i, j, float(a[i, j])] for i, j in pairs] if mixes and np.diag(a).any() else pairs
+        if mixes:
+            return [[names[i], names[j], float(a[i, j])] for i, j in pairs]
+        return [[names[i], names[j]] for i, j in pairs]
     edges = [*graph.edges] if hasattr(graph, "edges") else _edges(graph) if len(graph) else []
     if edges is None:
         raise ConfigError(f"graph: invalid round {graph!r:.50}: give edges, an adjacency matrix or a networkx graph")
@@ -128,6 +182,11 @@ def _matrix(value: Any) -> Array | None:
     if rows is None or rows.dtype.kind not in "biuf":
         return None
     square, few = rows.shape[0] == rows.shape[1], rows.shape[1] < 4
+    if graph_frames.is_frame(value):
+        if not square or graph_frames.names_ends(value):
+            return None
+        if graph_frames.has_row_labels(value):
+            return rows
     if few and (not square or (rows != rows.T).any() or len(rows) == 2 and not np.mod(rows, 1).any()):
         return None
     return rows
@@ -145,6 +204,8 @@ def _edges(value: Any) -> list[Any] | None:
 
 def _rows(value: Any) -> Array | None:
     """Return the value as a non-empty 2-D array, or None if it is not one, such as edges of which only some have weights."""
+    if graph_frames.is_frame(value):
+        value = graph_frames.cells(value)
     if not isinstance(value, np.ndarray | list | tuple) and not hasattr(value, "to_numpy"):
         return None
     if isinstance(value, list | tuple) and any(hasattr(one, "edges") for one in value):  # NumPy would look into them

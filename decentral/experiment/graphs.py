@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import sys
-from hashlib import sha256
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
@@ -53,12 +52,9 @@ def mixing(graph: Graph, name: str = "metropolis", /, **params: Any) -> weights.
     return weights.mixing(graph, name, **params)
 
 
-def name_by_content(content: bytes) -> str:
-    """Return the name of the file to which `configure` saves a graph object."""
-    return f"graph-{sha256(content).hexdigest()[:16]}.json"
-
-
 def is_saved_object(topology: str) -> bool:
     """Whether `configure` wrote the file of this topology, so that its format is not in doubt."""
     path = Path(topology.removeprefix("file:"))
-    return path.match("graph-*.json") and path.is_file() and path.name == name_by_content(path.read_bytes())
+    if not path.match("graph-*.json") or not path.is_file():
+        return False
+    return path.name == topologies.from_file.name_by_content(path.read_bytes())

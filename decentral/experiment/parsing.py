@@ -21,17 +21,7 @@ from msgspec.structs import replace
 from decentral import algorithms, compressors, data, estimators, logs, problems
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
-from decentral.data import decoding
-from decentral.errors import (
-    MAX_DIGITS,
-    ConfigError,
-    DataError,
-    DecentralError,
-    integer_of,
-    listed,
-    nearest,
-    unknown_key,
-)
+from decentral.errors import MAX_DIGITS, ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
 from decentral.experiment import auto_rounds, written
 from decentral.experiment.graphs import topologies
@@ -45,6 +35,7 @@ from decentral.networks.task import Task
 from decentral.registry import construct, named
 from decentral.registry.first_keys import drop_new_defaults
 from decentral.storage.records import read_run_record
+from decentral.text_files import open_text
 
 log = logs.Logger(__name__)
 
@@ -121,19 +112,17 @@ def _equal_experiment(e: Experiment, table: dict[str, Any], overrides: list[Over
 def read(path: str | Path) -> dict[str, Any]:
     """The nested tables of a TOML file."""
     path = Path(expanded(str(path), "configuration file"))
-    notes: list[str] = []
     try:
-        text = "".join(decoding.lines(path, notes))
+        with open_text(path, refusal=ConfigError) as file:
+            text = file.read()
     except FileNotFoundError:
         nearby = sorted(str(p) for p in path.parent.glob("*.toml") if p.name != "pyproject.toml")
         hint = f"{nearest(str(path), nearby)}; available: {listed(nearby, 6)}" if nearby else ""
         raise ConfigError(f'configuration file "{path}" not found{hint}') from None
-    except DataError as error:
-        raise ConfigError(str(error)) from None
+    except ConfigError:
+        raise
     except Exception as error:  # a damaged archive raises whatever its decompressor raises
         raise ConfigError(f'cannot read the configuration file "{path}": {error}') from None
-    for note in notes:
-        log.warning(note)
     try:
         table = tomllib.loads(text)
     except ValueError as error:  # also an integer with thousands of digits

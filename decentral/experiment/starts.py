@@ -11,9 +11,10 @@ import numpy as np
 from msgspec import Struct
 
 from decentral import logs
-from decentral.data import decoding, lazy, npz
+from decentral.data import lazy, npz
 from decentral.errors import ConfigError, nearest
 from decentral.registry import construct
+from decentral.text_files import open_text
 
 log = logs.Logger(__name__)
 NAMES = ("zero", "model", "random")
@@ -96,7 +97,8 @@ def _read(path: Path) -> Any:
 
 
 def _lines(path: Path) -> list[str]:
-    lines = [line.strip().rstrip(",; ") for line in decoding.lines(path, [])]
+    with open_text(path) as file:
+        lines = [line.strip().rstrip(",; ") for line in file]
     return [line for line in lines if line and not line.startswith("# ")]
 
 

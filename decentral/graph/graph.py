@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import GraphError
+from decentral.graph.numbering import node_order
 from decentral.graph.spectrum import DENSE, extremes, rounded
 
 if TYPE_CHECKING:
@@ -85,6 +86,8 @@ class Graph:
     """The names of the nodes of a file that ``component="largest"`` has removed."""
     reading = ""
     """How the file of the graph was read: its format, and what was skipped or merged."""
+    encoding: str | None = None
+    """The encoding that the user has given for the file of the graph."""
     order: str | None = None
     """How the nodes of a file were sorted, "natural" or "text"; None where both give the same numbering."""
     edge_attributes: Mapping[str, list[Any]] = {}
@@ -150,9 +153,10 @@ class Graph:
             )
 
     @classmethod
-    def from_networkx(cls, graph: nx.Graph, name: str | None = None) -> Graph:
+    def from_networkx(cls, graph: nx.Graph, name: str | None = None, order: str = "natural") -> Graph:
         """Convert a NetworkX graph. Nodes are numbered in sorted order, or in their own order if they cannot be sorted.
 
+        Strings are in natural order, with "n2" before "n10", as in a graph file. ``order="text"`` sorts them as text.
         If every node has the attribute ``pos``, it becomes `positions`. `name` defaults to the name of the graph.
 
         Raises:
@@ -171,6 +175,8 @@ class Graph:
             nodes = sorted(graph)
         except TypeError:
             nodes = list(graph)
+        if order == "natural" and all(isinstance(node, str) for node in nodes):
+            nodes = [nodes[i] for i in node_order(nodes)]
         index = {node: i for i, node in enumerate(nodes)}
         loop = next(nx.nodes_with_selfloops(graph), None)
         if loop is not None:  # checked here, so that the error has the node's label
@@ -192,8 +198,11 @@ class Graph:
             positions if all(len(point) == 2 for point in positions) else None,
         )
         result.set_names([str(node) for node in nodes])
-        result.edge_attributes = columns_of([graph.edges[nodes[i], nodes[j]] for i, j in result.edges.tolist()])
-        result.node_attributes = columns_of([graph.nodes[node] for node in nodes])
+        edge_default = graph.graph.get("edge_default", {})  # as `read_graphml` and `read_gexf` leave them
+        node_default = graph.graph.get("node_default", {})
+        edge_data = [edge_default | graph.edges[nodes[i], nodes[j]] for i, j in result.edges.tolist()]
+        result.edge_attributes = columns_of(edge_data)
+        result.node_attributes = columns_of([node_default | graph.nodes[node] for node in nodes])
         if any(np.any(weight != 1) for *_, weight in graph.edges(data="weight", default=1)):
             result.note = f'the edge weights of "{name}" are ignored: graph.weights sets the mixing matrix'
             result.ignores_weights = True

@@ -6,8 +6,10 @@ The digest of a run covers the bytes of the file and not how they are read. Its 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -74,7 +76,9 @@ class StoredGraph:
         graph = self._from_file(e)
         if graph is None:
             # The file comes first, because only it has the edges of lost agents and the nodes of other components.
-            graph = self._from_file(_with_params(e, self._layout())) or self._from_edges(e)
+            graphs = (self._from_file(_with_params(e, params)) for params in self._earlier_readings())
+            graph = next(filter(None, graphs), None) or self._from_edges(e)
+            graph.reading = self.facts.read or graph.reading
             log.warning(
                 f"the run keeps the graph with which it began, although {e.graph.topology} is read differently now. "
                 f"{self.folder / 'run.json'} describes that graph"
@@ -82,6 +86,13 @@ class StoredGraph:
         elif graph.order == "text":
             log.info("the run keeps the numbering with which it began, with the names of the nodes sorted as text")
         return graph.without(e.gone) if e.gone else graph
+
+    def _earlier_readings(self) -> Iterator[dict[str, Any]]:
+        """Yield graph.params that settle what earlier releases decided by themselves. They recorded no UTF-16."""
+        encodings = ["cp1252"] if "Windows-1252" in (self.facts.read or "") else ["utf-8", "utf-16"]
+        layouts: list[dict[str, Any]] = [{}, {"mask": False}, self._layout(), {"format": "neighbors"}]
+        for encoding, decimal, layout in product(encodings, [{}, {"decimal": "point"}], layouts):
+            yield {"encoding": encoding, "spelling": "exact"} | decimal | layout
 
     def _layout(self) -> dict[str, Any]:
         """Return the graph.params that select the recorded format and columns."""

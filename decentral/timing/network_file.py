@@ -65,7 +65,7 @@ class Description:
     @classmethod
     def parse(cls, text: str, parts: list[str]) -> Self:
         """Parse the parts of `text` that follow the path."""
-        known = [*KEYS, *topologies.from_file.CHOICES, *topologies.from_file.COLUMNS]
+        known = [*KEYS, *topologies.from_file.PARAMETERS]
         options: dict[str, str] = {}
         lists: dict[str, list[str]] = {"missing": [], "na": [], "at": []}
         for part in parts:
@@ -234,7 +234,8 @@ def _is_matrix(path: str, description: Description) -> bool:
 def _links_of_bandwidths(graph: Graph, path: str, description: Description) -> ListedLinks:
     """Return each arc of a graph with its entry in a matrix of bandwidths, as the attribute `path`."""
     entries = topologies.ENTRIES
-    matrix = topologies.from_file.read_network(expanded(path, "bandwidths"), (entries,), MOST_NODES, {})
+    encoding = {key: value for key, value in description.params.items() if key == "encoding"}
+    matrix = topologies.from_file.read_network(expanded(path, "bandwidths"), (entries,), MOST_NODES, encoding)
     if matrix.note:
         log.warning(matrix.note)
     links = attributes.links_of(matrix)

@@ -242,7 +242,7 @@ def test_a_compressed_file_beyond_the_limit_is_not_held(monkeypatch):
     monkeypatch.setattr(from_file, "LARGEST", 20 << 20)
     tracemalloc.start()
     try:
-        with pytest.raises(GraphError, match="expands to more than"):
+        with pytest.raises(GraphError, match="has more than"):
             build("a.edges.gz")
         assert tracemalloc.get_traced_memory()[1] < 10 << 20
     finally:

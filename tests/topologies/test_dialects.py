@@ -33,7 +33,7 @@ def samples():
 def offered_graphs(file, message):
     """Follow each choice of a refusal, and check that it gives the size that it promises."""
     for keys, agents, edges in re.findall(r"params = (\{.*\}): .* (\d+) agents? and (\d+) edge", message):
-        graph = build(file, symmetrize=True, **msgspec.toml.decode(f"params = {keys}")["params"])
+        graph = build(file, symmetrize=True, mask=False, **msgspec.toml.decode(f"params = {keys}")["params"])
         assert (graph.n_agents, len(graph.edges)) == (int(agents), int(edges)), message
         yield graph.edges.tolist()
 
@@ -54,12 +54,17 @@ def test_the_same_graph_or_a_refusal(name, samples, tmp_path):
     assert name not in ORDINARY or read >= 0.75 * len(samples)
 
 
-def test_a_reading_that_needs_a_coincidence_is_a_warning(tmp_path):
+def test_a_file_that_two_formats_fit_is_refused(tmp_path):
     file = tmp_path / "ring.json"
     file.write_text("[[1, 4], [0, 2], [1, 3], [2, 4], [0, 3]]")
-    graph = build(str(file))
-    assert graph.edges.tolist() == build("ring:5").edges.tolist()
-    assert 'format = "edges"' in graph.note
+    with pytest.raises(GraphError, match='(?s)ambiguous.*format = "neighbor-rows".*format = "edges"'):
+        build(str(file))
+    assert build(str(file), format="neighbor-rows").edges.tolist() == build("ring:5").edges.tolist()
+
+
+def test_one_weight_on_a_path_is_no_hub(tmp_path):
+    (tmp_path / "a.txt").write_text("".join(f"{i} {i + 1} 100\n" for i in range(5)))
+    assert build(str(tmp_path / "a.txt")).edges.tolist() == build("path:6").edges.tolist()
 
 
 @pytest.mark.parametrize("text", ["0,1\n0,2\n2,1\n1,3\n3,4\n2,4\n", "0,1,2\n1,3,7\n3,2,9\n2,4,7\n4,5,8\n3,5,6\n"])

@@ -191,7 +191,10 @@ def test_names_are_in_natural_order(tmp_path: Path) -> None:
     assert build(path).names == tuple(f"n{i}" for i in range(12))
     assert (build(path).degree.argmax(), build(path, order="text").degree.argmax()) == (2, 4)
     names = ("A", "a", "a b", "a1", "a:", "ab")  # without runs of digits, this is the order of `sorted`
-    assert build(saved(tmp_path, "a.csv", "".join(f"A,{name}\n" for name in names[:0:-1]))).names == names
+    assert (
+        build(saved(tmp_path, "a.csv", "".join(f"A,{name}\n" for name in names[:0:-1])), spelling="exact").names
+        == names
+    )
 
 
 def configured(folder: Path, **more: Any) -> Any:

@@ -45,7 +45,7 @@ def test_a_path_without_a_suffix_is_a_file(tmp_path, monkeypatch):
         topologies.build("./star")
 
 
-def test_show_warns_of_two_spellings(tmp_path, command):
+def test_show_refuses_two_spellings(tmp_path, command):
     (tmp_path / "links.csv").write_text("source,target\nZurich,Milan\nMILAN,Lyon\nLyon,Zurich\n")
     assert '"Milan", "MILAN" differ only in case' in command("show", tmp_path / "links.csv").err
 

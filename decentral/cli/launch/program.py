@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import shutil
@@ -13,7 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from decentral.cli.launch.request import ON_RANKS, Request
-from decentral.errors import ConfigError, nearest
+from decentral.errors import ConfigError, DataError, nearest
+from decentral.text_files import open_text
 
 STUDY = re.compile(r"""(?m)^[ \t]*(\[+[ \t]*["']?study["']?[ \t]*[].]|study[ \t]*[.=])""")
 CONTINUES = re.compile(r"""(?m)^[^#\n]*\bon_loss["']?[ \t]*=[ \t]*["']continue["']""")
@@ -106,9 +106,7 @@ def transport_timeout(command: Sequence[str]) -> float:
 
 def file_text(file: str) -> str:
     """The text of a regular file. Errors are left to the ranks, which report them."""
-    try:
-        content = Path(file).read_bytes() if os.path.isfile(file) else b""
-    except OSError:
-        return ""
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "utf-8-sig", errors="replace").replace("\r", "\n")
+    if os.path.isfile(file):
+        with suppress(OSError, DataError), open_text(Path(file)) as stream:
+            return stream.read()
+    return ""
