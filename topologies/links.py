@@ -103,6 +103,10 @@ class Links:
     node_data: dict[str, list[Any]] = field(default_factory=dict)
     ids: list[str] | None = None
 
+    def warn(self, text: str) -> None:
+        """Add a warning to those that the file already has."""
+        self.warning = f"{self.warning}\n{text}" if self.warning else text
+
     @classmethod
     def between(cls, format: str, edges: Iterable[Sequence[str]], nodes: Iterable[str] = (), **more: Any) -> Links:
         """Build links from pairs of names. If all names are integers, 1 and 1.0 are the same node."""

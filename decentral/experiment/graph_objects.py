@@ -54,8 +54,8 @@ def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str
     text = json.dumps(content)
     table["topology"] = "file:" + _saved(out / topologies.from_file.name_by_content(text.encode()), text)
     if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
-        names = [node["id"] for node in content["nodes"]]
-        is_natural = node_order(names) == list(range(len(names)))
+        ids = [node["id"] for node in content["nodes"]]
+        is_natural = node_order(ids) == list(range(len(ids)))
         table["params"] = {"order": "natural" if is_natural else "listed"} | table.get("params", {})
     return table
 
