@@ -15,7 +15,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from decentral import launcher  # noqa: F401  scripts use decentral.launcher.local_rank()
+from decentral import launcher  # scripts use decentral.launcher.local_rank()
 from decentral._version import __version__
 
 __all__ = [
@@ -40,6 +40,9 @@ _MODULES = {
     "testing": ("check_algorithm", "check_compressor", "check_problem", "check_properties"),
 }
 _PACKAGES = ("algorithms", "compressors", "data", "estimators", "linear_model", "problems", "report", "torch")
+
+if launcher.launched() > 1:
+    import_module("decentral.transport.finalization").abort_after_error()
 
 if TYPE_CHECKING:
     from decentral import algorithms, compressors, data, estimators, linear_model, problems, report, torch  # noqa: F401

@@ -7,6 +7,8 @@ import os
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import cache
 from typing import Any, NamedTuple, NoReturn
 
 REPORT_SECONDS = 3.0
@@ -146,6 +148,11 @@ def _number(names: str, variables: Mapping[str, str] = os.environ) -> int | None
     return next((int(variables[name]) for name in names.split() if variables.get(name, "").isdecimal()), None)
 
 
+def _parent(pid: int) -> int:
+    with open(f"/proc/{pid}/stat", "rb") as stat:
+        return int(stat.read().rpartition(b")")[2].split()[1])
+
+
 def _in_shell_of_slurm() -> bool:
     """Return whether this process only inherited the variables of a Slurm step, and is not one of its ranks.
 
@@ -158,9 +165,7 @@ def _in_shell_of_slurm() -> bool:
         # With --pty the first task leads a session, and an interactive shell gives each command a process group.
         if "SLURM_PTY_PORT" in os.environ and os.getsid(task) == task != os.getpgrp():
             return True
-        with open(f"/proc/{task}/stat", "rb") as stat:
-            parent = int(stat.read().rpartition(b")")[2].split()[1])
-        with open(f"/proc/{parent}/cmdline", "rb") as title:
+        with open(f"/proc/{_parent(task)}/cmdline", "rb") as title:
             return b".batch]" in title.read()  # slurmstepd: [7.batch]
     except OSError:
         return False
@@ -186,7 +191,11 @@ def note_exit(code: object) -> None:
 
 
 def exit_status() -> int | None:
-    """The status from `note_exit`: 0 for a normal end of the script, another number for an error, None while it is unknown."""
+    """0 for a normal end of the script, another number for an error, None while it is unknown."""
+    # Python keeps the traceback of an uncaught error. Test runners and consoles keep others, which start in an inner frame.
+    trace = getattr(sys, "last_traceback", None)
+    if not _exit_status and trace is not None and trace.tb_frame.f_back is None and not hasattr(sys, "ps1"):
+        return 1
     return _exit_status
 
 
@@ -200,7 +209,7 @@ def refuse_torchrun() -> None:
     if size > 1 and rank is not None and (is_foreign or "TORCHELASTIC_RUN_ID" in os.environ):
         refuse(
             f"this is one of {size} processes of torchrun or a similar launcher (WORLD_SIZE = {size}), and each would train "
-            f"alone: start the script with mpirun -n {size} python -m mpi4py SCRIPT, with decentral launch -n {size} SCRIPT, or with srun. "
+            f"alone: start the script with mpirun -n {size} python SCRIPT, with decentral launch -n {size} SCRIPT, or with srun. "
             "To keep torchrun, use DistributedDataParallel with decentral.torch.compress(model), which needs no MPI. "
             "If this process is meant to run alone, unset WORLD_SIZE",
             reports=not _number("LOCAL_RANK"),  # once per host, since each may have a log of its own
@@ -208,7 +217,7 @@ def refuse_torchrun() -> None:
 
 
 def refuse_worker() -> None:
-    """Raise ConfigError in a worker process of a rank. It has inherited the launcher's variables, and would start MPI as that rank."""
+    """Raise ConfigError in a worker or subprocess of a rank. It inherits the launcher's variables, and would start MPI as that rank."""
     from decentral.errors import ConfigError
 
     multiprocessing = sys.modules.get("multiprocessing")
@@ -217,6 +226,28 @@ def refuse_worker() -> None:
             f"this is a worker process of rank {launched_rank()}, and only the ranks themselves can train together: "
             "leave n_jobs unset in the function that started it, or make the call outside the pool of processes"
         )
+    if _descends_from_rank(os.getpid()):
+        raise ConfigError(
+            f"this is a subprocess of rank {launched_rank()}, and decentral would start MPI as that rank a second time: "
+            "make the call in the rank itself. To run a program alone, start it without the launcher's variables, as in "
+            'subprocess.run(command, env={"PATH": os.environ["PATH"]})'
+        )
+
+
+@cache
+def _descends_from_rank(pid: int) -> bool:
+    """Whether an ancestor has this process's place in the job, and has loaded MPI. A mere wrapper has not. This needs Linux."""
+    place = {name: os.environ[name] for name in (*SIZE, *RANK, "PMIX_NAMESPACE") if name in os.environ}
+    entries = {os.fsencode(f"{name}={value}") for name, value in place.items()}
+    with suppress(OSError):
+        while entries:
+            pid = _parent(pid)
+            with open(f"/proc/{pid}/environ", "rb") as variables, open(f"/proc/{pid}/maps", "rb") as libraries:
+                if not entries <= set(variables.read().split(b"\0")):
+                    break
+                if b"/mpi4py/MPI." in libraries.read():
+                    return True
+    return False
 
 
 def warn_of_foreign_library(library: str) -> None:

@@ -137,6 +137,8 @@ class Ranks:
             )
         if comm.Is_inter():
             raise ConfigError("ranks is an intercommunicator: give an intracommunicator, such as that of its Merge()")
+        if comm.size > 1:
+            launcher.refuse_worker()
         if comm == world and (world.size == 1 or survivable()):
             return cls.start()
         if comm.size == 1:

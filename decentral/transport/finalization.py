@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import atexit
+import os
 import sys
 from collections.abc import Callable
 
+from decentral import launcher
 from decentral.errors import ConfigError
 
 _pending: list[Cleanup] = []
 is_explicit = False
 """Whether the script has called `MPI.Finalize()`, which may not have returned yet."""
+is_watched = False
+"""Whether decentral has begun to use MPI. `transport.mpi` then decides whether the exit of this rank aborts the job."""
 patience: float | None = None
 """After SIGTERM, the seconds that this rank waits at its exit for others that may still save. 0 sets no limit."""
 
@@ -35,6 +39,23 @@ def on_finalize(*_attribute: object) -> None:
     is_explicit = True
     while _pending:
         _pending[-1].run()
+
+
+def abort_after_error() -> None:
+    """Make an uncaught error end the job, also before the first run. Otherwise MPI_Finalize would wait for the other ranks."""
+    rank_pid = os.getpid()
+
+    def at_exit() -> None:
+        if os.getpid() == rank_pid and not is_watched and (status := launcher.exit_status()):
+            set_abort_status(status)
+
+    atexit.register(at_exit)
+
+
+def set_abort_status(status: int) -> None:
+    """Have mpi4py abort the job at exit with this status, if this process has started MPI. 0 withdraws that."""
+    if mpi := sys.modules.get("mpi4py.MPI"):
+        mpi._set_abort_status(status)  # The public `mpi4py.run.set_abort_status` ignores 0.
 
 
 def is_finalized() -> bool:

@@ -14,7 +14,6 @@ from functools import cache
 from typing import Any
 
 import mpi4py
-import mpi4py.run
 import numpy as np
 
 from decentral import launcher
@@ -112,11 +111,11 @@ def _leave() -> None:
     if watch.barrier_at_exit or finalization.is_explicit or SURVIVES or MPI.COMM_WORLD.size == 1:
         return
     if finalization.patience is not None:  # MPI_Finalize waits for the others, and the alarm ends that.
-        mpi4py.run.set_abort_status(0)
+        finalization.set_abort_status(0)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(math.ceil(finalization.patience))
     elif status := launcher.exit_status():
-        mpi4py.run.set_abort_status(status)
+        finalization.set_abort_status(status)
         if launcher.launched_rank():
             time.sleep(1)  # If all ranks exit, rank 0 can still print why.
 
@@ -149,6 +148,7 @@ def _begin() -> str:
     # MPI_Finalize first deletes the attributes of MPI_COMM_SELF, while all of MPI still works.
     MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=finalization.on_finalize), True)
     finalization.Cleanup(_leave)
+    finalization.is_watched = True
     if granted == "multiple":
         progress.start()
     return granted
