@@ -72,17 +72,11 @@ def settle_thousands(links: Links, decimal: str | None, has_semicolons: bool, wh
                 f'{what}: the point in "{doubtful[0]}" may be a decimal mark, or separate thousands. '
                 'Set graph.params.decimal = "point" or "comma"'
             )
-    if decimal == "comma":
-        _respell(links, {cell: cell.replace(".", "").replace(",", ".") for cell in grouped})
-    elif decimal == "point":
-        _respell(links, {cell: cell.replace(",", "") for cell in grouped})
-
-
-def _respell(links: Links, spellings: dict[str, str]) -> None:
+    if decimal is None:
+        return
+    marks = str.maketrans(",", ".", ".") if decimal == "comma" else str.maketrans("", "", ",")
     for column in links.edge_data.values():
-        for row, cell in enumerate(column):
-            if isinstance(cell, str):
-                column[row] = spellings.get(cell, cell)
+        column[:] = [cell.translate(marks) if isinstance(cell, str) and cell in grouped else cell for cell in column]
 
 
 def check_one_row_each(rows: list[list[str]], options: Options, what: str) -> None:

@@ -137,6 +137,7 @@ class _PajekLink(NamedTuple):
     tail: int
     head: int
     one_way: bool
+    weight: str | None = None
 
 
 def pajek(text: str) -> Links:
@@ -167,10 +168,12 @@ def pajek(text: str) -> Links:
             row += 1
             links += _pajek_links(section, words, row, len(nodes))
     directed = any(link.one_way for link in links)
-    edges = [(link.tail, link.head) for link in links]
     if directed:
-        edges += [(link.head, link.tail) for link in links if not link.one_way and link.tail != link.head]
-    return _declared("Pajek", nodes, edges, directed=directed)
+        both_ways = [link for link in links if not link.one_way and link.tail != link.head]
+        links += [link._replace(tail=link.head, head=link.tail) for link in both_ways]
+    found = _declared("Pajek", nodes, [(link.tail, link.head) for link in links], directed=directed)
+    found.edge_data = columns_of([{"weight": link.weight} if link.weight else {} for link in links])
+    return found
 
 
 def _pajek_links(section: str, words: list[str], row: int, n_nodes: int) -> list[_PajekLink]:
@@ -179,8 +182,10 @@ def _pajek_links(section: str, words: list[str], row: int, n_nodes: int) -> list
         if len(words) != n_nodes:
             raise ValueError(f"row {row} of its matrix has {len(words)} entries, not {n_nodes}")
         return [_PajekLink(row, column, True) for column, word in enumerate(words, 1) if float(word)]
-    others = words[1:] if section.endswith("list") else [words[1]]
-    return [_PajekLink(int(words[0]), int(other), section.startswith("arcs")) for other in others]
+    one_way = section.startswith("arcs")
+    if section.endswith("list"):
+        return [_PajekLink(int(words[0]), int(other), one_way) for other in words[1:]]
+    return [_PajekLink(int(words[0]), int(words[1]), one_way, *words[2:3])]
 
 
 def dimacs(text: str) -> Links:

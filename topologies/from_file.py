@@ -18,9 +18,9 @@ from decentral.text_files import COMPRESSED, content_name, open_binary, open_tex
 
 from .columns import drop_marked
 from .doubts import check_names
-from .links import Links, Options, assemble, neighbors, of_matrix, refuse_size
+from .links import Links, Options, assemble, neighbors, refuse_size
 
-__all__ = ["FILES", "READERS", "adjacency_matrix", "find", "is_graph_file", "neighbors", "read", "read_matrix"]
+__all__ = ["FILES", "READERS", "find", "is_graph_file", "neighbors", "read", "read_matrix"]
 
 FILES = Path(__file__).with_name("files")
 """Small graphs that come with the package; a path that does not exist is looked up here."""
@@ -299,9 +299,3 @@ def _links(format: str, content: bytes, text: str, file: Path, options: Options)
         "SNDlib": lambda: formats.sndlib(text),
     }
     return readers[format]()  # type: ignore[no-any-return]
-
-
-def adjacency_matrix(a: Any, file: Path | str) -> Graph:
-    """Return the graph in which i and j are neighbors if a[i, j] is not 0. The diagonal is ignored, so `a` may be a mixing matrix."""
-    links = of_matrix(a, file, Options())
-    return Graph(len(a), *np.transpose(links.pairs))

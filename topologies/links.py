@@ -242,12 +242,12 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     """The links of a dense adjacency matrix. The agents are its rows."""
     if ENTRIES in options.measured and a.ndim == 2 and a.shape[0] == a.shape[1]:
         return of_entries(a, names, f'graph file "{file}"')
-    joined, mixes = neighbors(a, file, options.symmetrize)
+    joined = neighbors(a, file, options.symmetrize)
     links = Links(
         "adjacency matrix", names or [*map(str, range(len(a)))], np.argwhere(joined), twice=True, ordered=True
     )
     links.matrix, links.labeled = a, names is not None
-    if mixes:
+    if is_mixing(a):
         links.warning = f'{file} looks like a mixing matrix, and only its edges are used: graph.weights = "{file}" takes its weights, too'
         links.ignores_weights = True
     if np.diag(a).any():
@@ -262,16 +262,10 @@ def is_mixing(a: Any) -> bool:
     return bool(np.allclose(a.sum(axis=1), 1, atol=1e-6)) and not np.isin(a, (0, 1)).all()
 
 
-def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, bool]:
-    """Return which agents are neighbors in an adjacency matrix, and whether it is a mixing matrix.
+def neighbors(a: Any, file: Path | str, one_way: bool = False) -> Any:
+    """Return which agents are neighbors in an adjacency matrix, as booleans of shape (N, N).
 
-    Args:
-        a: The matrix, shape (N, N).
-        file: Its file, or a description for error messages.
-        one_way: Whether to accept a nonzero a[i, j] where a[j, i] is zero.
-
-    Returns:
-        A boolean matrix (N, N) that is true for neighbors, and `is_mixing(a)`.
+    `file` may also be a description for messages. `one_way` accepts a nonzero a[i, j] where a[j, i] is zero.
 
     Raises:
         GraphError: The matrix is not square, has invalid entries, or has a link in only one direction.
@@ -279,10 +273,9 @@ def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, boo
     what = f'graph file "{file}"' if isinstance(file, Path) else file
     if a.ndim != 2 or a.shape[0] != a.shape[1] or a.dtype.kind not in "biuf":
         raise GraphError(f"{what} holds {a.dtype} of shape {a.shape}; an adjacency matrix has shape (N, N) and numbers")
-    mixes = is_mixing(a)
     off_diagonal = a[~np.eye(len(a), dtype=bool)]
     # A matrix with both signs and no zeros probably uses negative entries for missing edges.
-    signed = off_diagonal.all() and off_diagonal.min(initial=0) < 0 < off_diagonal.max(initial=0) and not mixes
+    signed = off_diagonal.all() and off_diagonal.min(initial=0) < 0 < off_diagonal.max(initial=0) and not is_mixing(a)
     if (invalid := np.argwhere(~np.isfinite(a) | (signed & np.less(a, 0)))).size:
         i, j = invalid[0]
         raise GraphError(
@@ -296,4 +289,4 @@ def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, boo
         raise GraphError(
             f"{what} is a matrix with a[{i}, {j}] = {a[i, j]:g} but a[{j}, {i}] = 0; edges go both ways: give both{hint}"
         )
-    return joined, mixes
+    return joined

@@ -129,10 +129,11 @@ def _graph(topology: Any) -> Graph | None:
     if isinstance(topology, Graph):
         return topology
     if (a := _matrix(topology)) is not None:
-        if not graph_frames.is_frame(topology):
-            return topologies.from_file.adjacency_matrix(a, "the array")
-        names, a = graph_frames.labeled(topology, a)
-        graph = topologies.from_file.adjacency_matrix(a, "the frame")
+        names: list[str] = []
+        if graph_frames.is_frame(topology):
+            names, a = graph_frames.labeled(topology, a)
+        tail, head = np.nonzero(topologies.from_file.neighbors(a, "the array"))
+        graph = Graph(len(a), tail, head)
         graph.set_names(names)
         return graph
     if (edges := _edges(topology)) is not None:
@@ -165,9 +166,8 @@ def _round(graph: Any) -> list[Any]:
             if set(labels) != set(map(str, names)):
                 raise ConfigError(f"graph: a round has the nodes {listed(labels, 5)}: call them 0 to {len(a) - 1}")
             names = [int(label) for label in labels]
-        joined, mixes = topologies.from_file.neighbors(a, "the array")
-        pairs = np.argwhere(np.triu(joined)).tolist()
-        if mixes:
+        pairs = np.argwhere(np.triu(topologies.from_file.neighbors(a, "the array"))).tolist()
+        if topologies.is_mixing(a):
             return [[names[i], names[j], float(a[i, j])] for i, j in pairs]
         return [[names[i], names[j]] for i, j in pairs]
     edges = [*graph.edges] if hasattr(graph, "edges") else _edges(graph) if len(graph) else []

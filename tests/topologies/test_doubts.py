@@ -68,6 +68,7 @@ WRITERS = {
     "a.edgelist": nx.generate_edgelist,
     "a.graphml": nx.generate_graphml,
     "a.gml": nx.generate_gml,
+    "a.net": nx.generate_pajek,
     "a.gexf": nx.generate_gexf,
     "a.json": lambda graph: [json.dumps(nx.cytoscape_data(graph))],
 }
