@@ -239,6 +239,8 @@ def _with_surrogate(setup: Setup, facts: Facts, target: Mapping[str, float], key
         short = Plan("", Strategy.PATTERN, Place.SURROGATE, Goal.ROUNDS, keys, seconds=seconds(facts.agents))
         if not facts.stochastic:
             return replace(short, why="the problem is smooth and convex")
+        if is_private:
+            return replace(short, why="the gradient of a minibatch would reveal its samples")
         if fits:
             both = 2 * short.seconds  # The surrogate may have to decide afterwards.
             return replace(short, place=Place.ONE_PROCESS, seconds=both, why="sampling noise limits the step size")

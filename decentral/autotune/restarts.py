@@ -13,7 +13,6 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from decentral import logs
 from decentral.algorithms.base import Fallback, compressor_of, is_auto
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
@@ -38,7 +37,6 @@ from decentral.problems import Problem
 from decentral.problems.pooled import with_mean_size
 from decentral.state import Array
 
-log = logs.Logger(__name__)
 FORMULAS = Candidate({})
 RESTART_FACTORS = (0.5, 0.125, 0.0)
 """Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
@@ -139,6 +137,8 @@ class Searches:
         """Return the losses of this rank's agents on the samples that the trials of `climb` score."""
         setup = self.setup
         stride = climb.sample_stride(self.problem_facts)
+        if setup.data is not None:
+            stride = setup.data.safe_stride(stride)
         if setup.data is None or stride == 1 or (setup.problem.convex and self.problem_facts.L > 0):
             return setup.problem
         problem = setup.data.problem(self.experiment, setup.graph.ids[setup.hood.agents], stride)
@@ -158,17 +158,14 @@ class Searches:
             return mapped.run(lambda _: search(losses))
         if self.setup.data is None or self.setup.data.shares is None:
             return self.ranks.share(lambda: search(self.losses))
-        if self.ranks.size > 1 and self.facts.stochastic and self.plan.place is Place.ONE_PROCESS:
-            log.warning(
-                f"the step-size search sends minibatch gradients (batch = {self.facts.batch}) to rank 0, and they can "
-                'reveal samples: to avoid this, set the step sizes to numbers in place of "auto"'
-            )
         service = Service(self.setup, self.ranks, self.losses, gradient_counts)
         return service.run(search)
 
     def _is_mapped_and_large(self) -> bool:
-        """Whether rank 0 should read only the subsample for the surrogate. The proximal search cannot be served."""
+        """Whether rank 0 should read only the subsample for the surrogate. Only full gradients are served."""
         data = self.setup.data
+        if self.facts.stochastic and self.plan.place is Place.ONE_PROCESS:
+            return False
         if self.ranks.size == 1 or data is None or data.shares or self.setup.problem.nonsmooth_term:
             return False
         return isinstance(data.dataset.X, Rows) and data.dataset.X.size > 2 * MAX_DATA_ENTRIES

@@ -1,12 +1,11 @@
 """Remote evaluation of the losses, for a search on rank 0 when each rank has only the samples of its own agents.
 
-Rank 0 sends each agent a row with a request and a point. The agent's rank answers with a gradient or a loss. Samples
-and the state of the estimators stay on their ranks. A single process runs the same code, so it finds the same values.
+Rank 0 sends each agent a row with a request and a point. The agent's rank answers with a full gradient or a loss, and
+never with that of a minibatch, which would reveal its samples. A single process runs the same code, so it finds the same values.
 """
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
@@ -18,6 +17,7 @@ import numpy as np
 from decentral.autotune.surrogate import Losses
 from decentral.errors import DecentralError, ProblemError
 from decentral.estimators import Oracle
+from decentral.estimators.sgd import Full
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem
@@ -25,16 +25,12 @@ from decentral.state import Agents, Array
 from decentral.transport import collectives
 
 Counter = Callable[[Problem], dict[str, float]]
-HEADER = 7
-"""The entries of a row before its point.
-
-They are the request, the subsampling stride, the oracle's handle, the round, the local step, the seed, and whether the
-agent takes part.
-"""
+HEADER = 2
+"""The entries of a row before its point: the request, and the subsampling stride."""
 
 
 class Request(IntEnum):
-    STOP, LOAD, GRADIENT, LOSS, INIT, BEGIN, ESTIMATE = range(7)
+    STOP, LOAD, GRADIENT, LOSS = range(4)
 
 
 class Service:
@@ -55,8 +51,6 @@ class Service:
         self.counts = np.bincount(setup.placement, minlength=ranks.size)
         self.problems: dict[int, Problem] = {}
         self.singles: dict[int, list[Problem]] = {}  # sums over the agents of a rank would depend on the layout
-        self.oracles: dict[int, tuple[Oracle, Any]] = {}
-        self.handles = itertools.count(1)
 
     def run(self, search: Callable[[Losses], Any]) -> Any:
         """Call `search` on rank 0 while the other ranks serve it, and return its result on every rank. COLLECTIVE."""
@@ -79,16 +73,10 @@ class Service:
         """Return a proxy for the losses of all agents, keeping one sample in `every`. Call it on rank 0 only."""
         return Served(self, every, self.ask(Request.LOAD, every=every))
 
-    def ask(
-        self, request: Request, x: Any = 0.0, every: int = 1, call: tuple[int, ...] = (0, 0, 0, 0), who: Any = True
-    ) -> Any:
-        """Send a request to all agents and return their answers. Call it on rank 0 only.
-
-        `call` is the oracle's handle, the round, the local step and the seed. `who` selects the agents that take part.
-        """
+    def ask(self, request: Request, x: Any = 0.0, every: int = 1) -> Any:
+        """Send a request to all agents and return their answers. Call it on rank 0 only."""
         rows = np.empty((self.agents, HEADER + self.d))
-        rows[:, : HEADER - 1] = (request, every, *call)
-        rows[:, HEADER - 1] = who
+        rows[:, :HEADER] = request, every
         rows[:, HEADER:] = x
         own = self._scatter(rows)
         return None if request is Request.STOP else self._serve(own)
@@ -101,14 +89,17 @@ class Service:
         return collectives.scatter(self.ranks.comm, ordered, self.counts, (HEADER + self.d,), np.float64)
 
     def _serve(self, rows: Array) -> Any:
-        """Answer for this rank's agents. Rank 0 gets the (N, d) gradients, and the (N,) losses or evaluation counts."""
-        request, every, *call = map(int, rows[0, : HEADER - 1])
+        """Answer for this rank's agents. Rank 0 gets the (N, d) gradients, and the (N,) losses."""
+        request, every = map(int, rows[0, :HEADER])
         if request == Request.LOAD:
             return self.ranks.gather(lambda: self._load(every))
         answer = np.zeros((len(rows), self.d + 2))  # the gradient, a scalar, and an error flag
         try:
-            x, who = np.ascontiguousarray(rows[:, HEADER:]), rows[:, HEADER - 1] > 0
-            self._compute(request, every, call, x, who, answer[:, :-2], answer[:, -2])
+            x = np.ascontiguousarray(rows[:, HEADER:])
+            if request == Request.GRADIENT:
+                answer[:, :-2] = self.problems[every].estimate(x)
+            else:
+                answer[:, -2] = [single.loss_sums(x[:1])[0] for single in self.singles[every]]
         except (DecentralError, ArithmeticError, ValueError):  # a diverging trial may raise these
             answer[:, -1] = 1.0
         if self.ranks.comm is not None:
@@ -137,26 +128,6 @@ class Service:
             for agent, single in zip(self.own, self.singles[every], strict=True)
         }
 
-    def _compute(
-        self, request: int, every: int, call: list[int], x: Agents, who: Array, g: Array, value: Array
-    ) -> None:
-        """Write the gradients of this rank's agents to `g`, and their losses or evaluation counts to `value`."""
-        handle, k, t, seed = call
-        if request == Request.GRADIENT:
-            g[...] = self.problems[every].estimate(x)
-        elif request == Request.LOSS:
-            value[...] = [single.loss_sums(x[:1])[0] for single in self.singles[every]]
-        else:
-            if request == Request.INIT:
-                oracle = Oracle(self.problems[every], self.setup.oracle.estimator, self.own, seed)
-                self.oracles[handle] = oracle, oracle.init(x)
-            oracle, memory = self.oracles[handle]
-            if request == Request.BEGIN:
-                oracle.begin(memory, x[who], k, who)
-            elif request == Request.ESTIMATE:
-                g[who] = oracle(memory, x[who], k, t)
-            value[...] = oracle.evaluations
-
 
 class Served:
     """A proxy on rank 0 for the losses of all agents. It has the part of `Problem` that searches and methods use."""
@@ -181,9 +152,6 @@ class Served:
     def counts(self, x: Array) -> Array:
         return self.sizes[:, None].astype(x.dtype)
 
-    def refuse_table(self) -> None:
-        """Do nothing: each rank checks the gradient table of its own agents."""
-
     def estimate(self, x: Agents) -> Agents:
         """The full gradients."""
         return self.service.ask(Request.GRADIENT, x, self.every)[0]
@@ -205,36 +173,23 @@ class Served:
 
 
 class ServedOracle(Oracle):
-    """The oracle of `Served` losses, which counts its calls. Each rank keeps the memory of its agents' estimator."""
+    """The full gradients of `Served` losses. It counts its calls."""
 
     calls = 0
 
-    def __init__(self, problem: Any, estimator: Any, agents: Array, seed: int = 0):
-        super().__init__(problem, estimator, agents, seed)
-        self.served: Served = problem
-        self.handle = next(self.served.service.handles)
-        self.remembers = estimator.name != "full"
+    def __init__(self, problem: Any, agents: Array):
+        super().__init__(problem, Full(), agents)
 
     def begin_trial(self, seed: int) -> None:
         self.seed, self.calls = seed, 0
 
-    def _ask(self, request: Request, x: Agents, k: int = 0, t: int = 0) -> Agents:
-        who = np.ones(self.served.n, bool) if self.who is None else self.who
-        rows = np.zeros((len(who), x.shape[1]))
-        rows[who] = x
-        call = self.handle, k, t, self.seed
-        g, self.evaluations[...] = self.served.service.ask(request, rows, self.served.every, call, who)
-        return g[who]
-
-    def init(self, x: Agents) -> None:
-        self.who = None
-        self._ask(Request.INIT, x)
-
     def begin(self, memory: Any, x: Agents, k: int, who: Array | None = None) -> None:
         self.who = None if who is None or who.all() else who
-        if self.remembers or who is not None:
-            self._ask(Request.BEGIN, x, k)
 
     def __call__(self, memory: Any, x: Agents, k: int, t: int = 0) -> Agents:
         self.calls += 1
-        return self._ask(Request.ESTIMATE, x, k, t)
+        who = np.ones(self.problem.n, bool) if self.who is None else self.who
+        points = np.zeros((len(who), x.shape[1]))
+        points[who] = x
+        self.evaluations[who] += self.problem.sizes[who]
+        return self.problem.estimate(points)[who]

@@ -126,7 +126,7 @@ class Testbed:
         agents = np.arange(self.subject.facts.agents)
         oracle: Oracle
         if isinstance(problem, Served):
-            oracle = ServedOracle(problem, estimator, agents)
+            oracle = ServedOracle(problem, agents)
         else:
             oracle = CountingOracle(problem, estimator, agents)
         if problem is self.problem and self.f_star is not None:
@@ -174,7 +174,7 @@ def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:
         return surrogate.reduced_problem(losses, setup.problem, facts)
     wide = setup.data.dataset.X.shape[1] > c.MAX_COLUMNS
     every = 1 if wide else math.ceil(facts.agents * facts.samples * facts.d / c.MAX_DATA_ENTRIES)
-    return losses(np.arange(facts.agents), every)
+    return losses(np.arange(facts.agents), setup.data.safe_stride(every))
 
 
 def _on_surrogate(

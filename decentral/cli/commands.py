@@ -106,10 +106,12 @@ def study(options: Namespace) -> int:
 
     workers = studies.count_workers(options.workers)
     plan = grid.load(options.file, options.set)
+    if options.resume:
+        plan = grid.with_stored_defaults(plan)
     runs = grid.part(plan.runs, options.only)
     studies.print_dropped(plan)
     if not options.list:
-        return studies.execute(plan, runs, workers, options.quiet)
+        return studies.execute(plan, runs, workers, options.quiet, options.resume)
     if launched_rank() == 0:
         tables.print_plan(runs, workers * max(1, launched()))
     return 0
@@ -147,7 +149,7 @@ def _tune_configuration(options: Namespace) -> None:
     experiment = _load(options.config, options.set)
     methods = [name for name in split_list(options.methods or "") if name]
     search = {"trials": options.trials, "goal": options.goal, "vary": options.vary, "workers": options.workers}
-    search |= {"network": options.network, "t_g": options.t_g}
+    search |= {"network": options.network, "t_g": options.t_g, "resume": options.resume}
     try:
         tunings = tuning.tune(
             experiment, methods, **search, samples_per_round=options.samples_per_round, join=join, printer=printer
@@ -180,13 +182,13 @@ def _tune_study(options: Namespace) -> int:
         plan = grid.load(options.config, options.set)
     studies.print_dropped(plan)
     prices = (options.network, options.t_g)
-    search = Search(options.trials, options.goal, options.vary, options.samples_per_round, prices)
+    search = Search(options.trials, options.goal, options.vary, options.samples_per_round, prices, options.resume)
     with interruptible():
         if launched_rank() > 0:
             tune_study(plan, search, options.workers, join=True, printer=None)
             return 0
         final = studies.tune(plan, search, options.workers, Printer(False))
-    return studies.execute(final, final.runs, studies.count_workers(options.workers), quiet=False)
+    return studies.execute(final, final.runs, studies.count_workers(options.workers), False, options.resume)
 
 
 def _one_run(folders: list[Path]) -> Path:

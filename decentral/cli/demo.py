@@ -199,7 +199,19 @@ def _run_arguments(name: str, data: str, out: Path, options: Namespace) -> list[
     ]  # fmt: skip
     sets = [word for override in overrides for word in ("--set", override)]
     quiet = ["--quiet"] if options.quiet else []
-    return ["run", str(CONFIG), *sets, "--force" if options.force else "--resume", *quiet]
+    return ["run", str(CONFIG), *sets, *_stored_work_options(name, out, options), *quiet]
+
+
+def _stored_work_options(name: str, out: Path, options: Namespace) -> list[str]:
+    """A stopped run continues. With --resume, the result of another version would be kept too."""
+    from decentral.storage.records import DONE, read_run_record
+
+    if options.force:
+        return ["--force"]
+    statuses = [read_run_record(path.parent).status for path in out.glob(f"{name}-????????/run.json")]
+    if all(status in DONE for status in statuses):
+        return []
+    return ["--resume"]
 
 
 def _logged(arguments: list[str], log: Path) -> tuple[int, Status | None]:

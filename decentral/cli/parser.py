@@ -165,7 +165,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
         case "run":
             add("config", type=Path, help=config)
             add("--force", action="store_true", help="start at round 0, and replace the result or the checkpoints")
-            add("--resume", action="store_true", help="continue from the last checkpoint, possibly with more rounds")
+            add("--resume", action="store_true", help="continue from the last checkpoint, also of another version")
             add(
                 "--accept-changes",
                 action="store_true",
@@ -243,6 +243,8 @@ def _add_shared_arguments(command: str, parser: argparse.ArgumentParser) -> None
         text = "override a key, e.g. --set rounds=200 or --set algorithm.step_size=0.1; PATH= removes it"
         add("--set", action="append", default=[], metavar="PATH=VALUE", help=text)
     if command in ("study", "tune"):
+        text = "also keep the runs of another version, and those of a task whose samples cannot be compared"
+        add("--resume", action="store_true", help=text)
         add("--workers", type=int, default=0, metavar="W", help="number of parallel runs (default: one per core)")
     if command in ("compare", "report", "tune", "show"):
         text = "model the seconds on a switch (1gbit,0.1ms), a cluster (25Gbps,per_node=4,inside=600Gbps) or the links "

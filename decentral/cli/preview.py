@@ -32,7 +32,7 @@ from decentral.logs import byte_text
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import checks
+from decentral.preparation import checks, objective
 from decentral.preparation.prepare import setup
 from decentral.runner.running import recipe
 from decentral.runner.running.provenance import constants, provenance
@@ -265,6 +265,7 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
     if site_batches.has_site_batches(estimator):
         batch_lines.append(f"batches    {', '.join(map(str, estimator.batch))}")
     used = {key: value for key, value in e.algorithm.items() if key not in method.unused_keys()}
+    is_weighted = objective.for_task(e, getattr(problem, "task", None)).weights_by_samples
     holder = "the first agent"
     if not e.names_data and problem.shares[0].agent != graph.ids[0]:
         holder = f"agent {problem.shares[0].agent}; the task fails on this host for the agents before it"
@@ -283,7 +284,7 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
         "",
         card(graph, [weights]),
         "",
-        f"problem    {describe(e)}; d = {problem.d}",
+        f"problem    {describe(e)}, {objective.weighting_in_words(is_weighted)}; d = {problem.d}",
         f"data       {problem.sizes[0]} samples on {holder}",
         *batch_lines,
         f"method     {', '.join(parameters(used))}",

@@ -38,6 +38,7 @@ def run_study(
     at: str | None = None,
     network: str | None = None,
     t_g: float | None = None,
+    resume: bool = False,
 ) -> DataFrame:
     """Run the unfinished runs of a study, as `decentral study` does, and return their results.
 
@@ -49,6 +50,7 @@ def run_study(
         goal: What the trials minimize, as in `tune`, which also gets `network` and `t_g`.
         quiet: Whether to print only the outcome, and no progress.
         at: The budget at which the frame has the metrics, such as "rounds=500" or "end"; see `results`.
+        resume: Whether to keep the runs of another version, and those whose samples cannot be compared.
 
     Returns:
         The frame of `results` for `network` and `t_g`, with one row per run. Its `attrs["folder"]` is the folder of the study.
@@ -80,8 +82,10 @@ def run_study(
         raise ConfigError(f"study is of type {type(study).__name__}: give the path of a study file, or a dictionary")
     print_dropped(plan)
     if trials:
-        plan = tune(plan, Search(trials, goal, prices=(network, t_g)), workers, Printer(quiet))
-    if execute(plan, plan.runs, count_workers(workers), quiet) > 128:
+        plan = tune(plan, Search(trials, goal, prices=(network, t_g), resume=resume), workers, Printer(quiet))
+    if resume:
+        plan = grid.with_stored_defaults(plan)
+    if execute(plan, plan.runs, count_workers(workers), quiet, resume) > 128:
         raise KeyboardInterrupt
     frame = results(plan.folder, at=at, network=network, t_g=t_g)
     frame.attrs["folder"] = str(plan.folder)
@@ -163,7 +167,7 @@ def tune(plan: grid.Study, search: Search, workers: int, printer: Printer) -> gr
     return replace(grid.load(file), options=tuned.tunings[0].options)
 
 
-def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool) -> int:
+def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool, resume: bool = False) -> int:
     """Execute these runs of a study together with the other ranks, and print the outcome. Returns the exit status."""
     rank, size = launched_rank(), max(1, launched())
     printer = Printer(quiet or rank > 0)
@@ -173,7 +177,7 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
     except OSError as error:
         raise ConfigError(f"{unwritable(plan.folder, error)}. Set out to a writable folder") from None
     try:
-        signal, ended = work_off([run.experiment for run in runs], workers, (rank, size), printer.runs)
+        signal, ended = work_off([run.experiment for run in runs], workers, (rank, size), printer.runs, resume)
     finally:
         printer.stop()
     if rank == 0:

@@ -21,6 +21,8 @@ USE_TASK = "use decentral.torch.Task (problem.task)"
 """The remedy for data and models that do not fit into arrays."""
 FREE = "free"
 """The value of data.intercept that exempts the intercept from the penalty."""
+PENALIZED = "penalized"
+"""The value for a constant feature, whose weight is penalized like any other."""
 SCALES = ("none", "standard", "unit", "maxabs")
 """In this order: no scaling, columns with mean 0 and variance 1, rows with norm 1, columns with largest magnitude 1."""
 ROUNDING = 64 * float(np.finfo(np.float64).eps)
@@ -110,6 +112,19 @@ class Dataset(Struct, frozen=True, eq=False):
                 f'data "{self.name}" has {len(self.classes)} classes where numbers are needed: set problem.name = "softmax"'
             )
         return np.array(self.classes, np.float64)[self.y]
+
+    def with_numeric_targets(self) -> Dataset:
+        """Return the data with their labels as regression targets, unless these are text."""
+        if self.text or not self.classes or isinstance(self.classes[0], str):
+            return self
+        values = np.array(self.classes, np.float64)
+
+        def converted(y: Array) -> Array:
+            return values[replace(self, y=y).indices()]
+
+        test = self.test and (self.test[0], converted(self.test[1]))
+        public = self.public and (self.public[0], converted(self.public[1]))
+        return replace(self, y=converted(self.y), classes=(), test=test, public=public)
 
     def indices(self) -> Array:
         """Return the class of each row as an int64 from 0 to C-1. Raises DataError for regression targets."""
@@ -260,8 +275,8 @@ def prepare(
 
 def check_intercept(intercept: object) -> None:
     """Raise DataError unless this is a value of data.intercept."""
-    if not isinstance(intercept, bool) and intercept != FREE:
-        raise DataError(f'data.intercept = {intercept!r}: give true or false, or "{FREE}" for one without a penalty')
+    if not isinstance(intercept, bool) and intercept not in (FREE, PENALIZED):
+        raise DataError(f'data.intercept = {intercept!r}: give true, false, "{FREE}" or "{PENALIZED}"')
 
 
 def _check_options(raw: Raw, classes: Sequence[Any] | None, scale: str, intercept: bool | str) -> None:

@@ -247,8 +247,9 @@ class _Files:
             self.current = path
             labels = self.label_paths[i] if kind == ".npy" else None
             raw = npz.read_pair(path, labels, self.on_demand) if labels else npz.read(path, self.on_demand)
+            from_floats = raw.labels.dtype.kind == "f"
             parts.append(checked(raw, path))
-        return _joined(parts, self.paths)
+        return replace(_joined(parts, self.paths), from_floats=from_floats)
 
 
 def _encoded(
@@ -350,6 +351,13 @@ def _existing(path: Any, key: str) -> Path:
             f"data.{key}: there is no file {str(path)!r}. A backslash between double quotes begins an escape: write /"
         )
     raise DataError(f"data.{key}: there is no file {found}{nearest(found.name, near)}")
+
+
+def is_libsvm(path: Any, labeled: bool) -> bool:
+    """Whether a file is LibSVM text. `labeled` is whether data.label is set."""
+    with suppress(Exception):  # Reading the file reports what is wrong with it.
+        return _kind(_existing(path, "path"), labeled) == "LibSVM text"
+    return False
 
 
 def _kind(path: Path, labeled: bool) -> str:

@@ -12,11 +12,12 @@ from msgspec.structs import asdict, replace
 
 from decentral import data, logs, problems
 from decentral.data import lazy, scratch, sparse
-from decentral.data.dataset import FREE, divided
+from decentral.data.dataset import FREE, PENALIZED, divided
 from decentral.data.nodes import BY_NAME, Nodes
 from decentral.data.sites import Shares
 from decentral.data.split import rows_of_agents
 from decentral.errors import ConfigError, DataError, listed
+from decentral.experiment import own_data
 from decentral.experiment.graphs import mixing, topologies
 from decentral.experiment.schema import Experiment, Fault
 from decentral.graph import Graph
@@ -60,6 +61,8 @@ def build_mixing(experiment: Experiment, graph: Graph) -> MixingMatrix:
     return mixing(graph, table.pop("name", "metropolis"), **table)
 
 
+LEAST_SUBSAMPLE = 100
+"""A gradient over fewer rows of a site would say too much about them."""
 PAIRS = ("test", "public")
 """The fields of a data set that hold a pair (X, y) of rows other than the training rows."""
 NOT_KEYS = {
@@ -78,6 +81,7 @@ class Data(Struct, eq=False):
         first_reader: Whether the file was read as version 0.1.0 did; see `data.first_reader`.
         coordinates: With problem.precondition, those in which the losses get the samples.
         weight_factors: With data.sample_weight, the factor on the weights of each agent, by its id.
+        l2: For a linear model, the value of problem.l2 in the original coordinates.
     """
 
     dataset: data.Dataset
@@ -87,11 +91,19 @@ class Data(Struct, eq=False):
     first_reader: bool = False
     coordinates: AnyCoordinates | None = None
     weight_factors: Array | None = None
+    l2: float | None = None
 
     @property
     def rows(self) -> int:
         """The training rows of all agents."""
         return len(self.dataset.y) if self.shares is None else sum(agent["samples"] for agent in self.shares.agents)
+
+    def safe_stride(self, every: int) -> int:
+        """Return `every`, or a smaller stride with which the subsample of each site has `LEAST_SUBSAMPLE` rows, or all."""
+        if self.shares is None:
+            return every
+        smallest = min(int(agent["samples"]) for agent in self.shares.agents)
+        return max(1, min(every, smallest // LEAST_SUBSAMPLE))
 
     @classmethod
     def load(
@@ -112,7 +124,7 @@ class Data(Struct, eq=False):
             first_reader: Whether to read a file and assign its rows as version 0.1.0 did.
             on_demand: Whether large samples may stay on disk.
         """
-        table = named(experiment.data, "data")
+        table = own_data.with_intercept(experiment, named(experiment.data, "data"))
         table.pop("weighting", None)
         split = named(table.pop("split", "iid"), "data.split")
         name, how, adopt = table.pop("name"), split.pop("name", "iid"), table.pop("adopt", False)
@@ -146,7 +158,7 @@ class Data(Struct, eq=False):
         if ":" in name:
             dataset = experiment.kind.fitted(dataset, experiment)
         if parts:
-            return cls(dataset, parts["owner"], parts["split"])
+            return cls(with_targets(dataset, experiment), parts["owner"], parts["split"])
         if nodes and dataset.owner is not None and len(empty := np.setdiff1d(np.arange(agents), dataset.owner)):
             keys = " and ".join(f"data.{key}" for key in ("classes", "test", "public", "rows") if key in table)
             who = listed([nodes.names[i] for i in empty])
@@ -167,7 +179,7 @@ class Data(Struct, eq=False):
             how = BY_NAME if dataset.by_name else "as the data says"
         elif split:
             how += f"({', '.join(f'{k}={v}' for k, v in split.items())})"
-        return cls(dataset, owner, how, first_reader=first_reader)
+        return cls(with_targets(dataset, experiment), owner, how, first_reader=first_reader)
 
     @property
     def is_on_disk(self) -> bool:
@@ -215,7 +227,7 @@ class Data(Struct, eq=False):
         if (weights := self.weights_of(own, every)) is not None:
             found = replace(found, sample_weights=weights.astype(experiment.dtype))
         if self.coordinates is None:
-            found = replace(found, has_free_intercept=has_free_intercept(experiment))
+            found = replace(found, has_free_intercept=own_data.has_free_intercept(experiment))
         else:
             X = _in_coordinates(X, ptr, self.coordinates, experiment.dtype, in_file)
             found = replace(found, X=X, l2_by_feature=self.coordinates.l2)
@@ -274,7 +286,7 @@ class Data(Struct, eq=False):
         test = len(dataset.test[1]) if dataset.test else 0
         holdings = self.shares.agents if self.shares else data.summary(dataset, self.owner)
         intercept = dataset.parameters.get("intercept")
-        if intercept == FREE:
+        if intercept in (FREE, PENALIZED):
             intercept = True
         return DataFacts(
             name=dataset.name, rows=self.rows, test=self.shares.test_rows if self.shares else test,
@@ -311,8 +323,18 @@ def _in_coordinates(X: Array, ptr: Array, coordinates: AnyCoordinates, dtype: st
     return changed
 
 
-def has_free_intercept(experiment: Experiment) -> bool:
-    return bool(experiment.data.get("intercept") == FREE)
+def keeps_numbers(experiment: Experiment, from_floats: bool = False) -> bool:
+    """Whether labels that are whole numbers are quantities, and no classes. `from_floats` is as in `Dataset`."""
+    if not experiment.has_own_data or "classes" in experiment.data:
+        return False
+    return experiment.kind.takes_numbers(experiment.problem, from_floats)
+
+
+def with_targets(dataset: data.Dataset, experiment: Experiment) -> data.Dataset:
+    """Return the data with the targets that the loss gets. The split has already seen their classes."""
+    if keeps_numbers(experiment, dataset.from_floats):
+        return dataset.with_numeric_targets()
+    return dataset
 
 
 def needs_dense(experiment: Experiment) -> str:
@@ -333,12 +355,6 @@ def _nodes(experiment: Experiment, agents: int, graph: Graph | None, split: str)
 def notes_on_keys(experiment: Experiment, dataset: data.Dataset) -> Iterator[str]:
     """Yield a warning for each key of [data] that has no effect in this configuration, or that seems to be lacking."""
     table = experiment.data
-    if _replaces_numbers_by_signs(experiment, dataset):
-        low, high = dataset.classes
-        yield (
-            f"the labels have only the values {low} and {high}, so they count as classes, and are fitted as -1 and +1: "
-            "to fit the values themselves, set data.regression = true"
-        )
     split = named(table.get("split", "iid"), "data.split").get("name", "iid")
     matched = dataset.by_name and dataset.group is None  # as data.group and the split "group" ask
     if dataset.owner is not None and "split" in table and not (matched and split == "group"):
@@ -350,16 +366,6 @@ def notes_on_keys(experiment: Experiment, dataset: data.Dataset) -> Iterator[str
         yield f'data.fallback has no effect: data "{table["name"]}" is not downloaded'
     if table.get("adopt") and not (experiment.faults or experiment.gone or experiment.transport.on_loss == "continue"):
         yield 'data.adopt has no effect without faults or transport.on_loss = "continue"'
-
-
-def _replaces_numbers_by_signs(experiment: Experiment, dataset: data.Dataset) -> bool:
-    """Whether a regression fits -1 and +1 in place of two other numbers, which the user has not called classes."""
-    is_own = dataset.name == "file" or ":" in dataset.name
-    if not is_own or "classes" in experiment.data or len(dataset.classes) != 2:
-        return False
-    if isinstance(dataset.classes[0], str) or set(dataset.classes) == {-1, 1}:
-        return False
-    return bool(problems.load(experiment.problem["name"]).targets == "numbers")
 
 
 def _targets(dataset: data.Dataset, experiment: Experiment) -> Array:
@@ -390,10 +396,7 @@ def without_data(experiment: Experiment, own: Array, everybody: int, source: Any
 
 def describe(experiment: Experiment) -> str:
     """The problem in a line."""
-    description = experiment.kind.describe(experiment.problem)
-    if experiment.weights_by_samples:
-        return f"{description}, agents weighted by samples"
-    return description
+    return experiment.kind.describe(experiment.problem)
 
 
 def without(e: Experiment, lost: list[int], placement: str | list[int] = "block") -> Experiment:

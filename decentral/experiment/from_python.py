@@ -32,6 +32,7 @@ from decentral.experiment.object_files import write_once
 from decentral.experiment.parsing import Override, as_plain_data, homes, parse
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.schema import Experiment, Top
+from decentral.networks.losses import LOSSES
 from decentral.networks.task import Task
 from decentral.problems import resolved
 from decentral.state import Array
@@ -109,7 +110,10 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
     if "graph" in table:
         table["graph"] = graph_table(table["graph"], table)
     if "data" in table:
+        passes_floats = _passes_floats(table)
         table["data"] = table_of_data(table["data"], out)
+        if passes_floats:  # The file has whole numbers as integers.
+            table["data"].setdefault("regression", True)
     if table.get("x0") is not None:
         masks.refuse(table["x0"], "x0", "give a number for each entry, such as 0", ConfigError)
     if getattr(table.get("x0"), "shape", None) == ():
@@ -128,6 +132,15 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
                 raise ConfigError(f"{key} is given twice: {values}")
             home[key] = table.pop(key)
     return _plain(table), [(key, _plain(value)) for key, value in keys.items() if key.count(".") > 1]
+
+
+def _passes_floats(table: dict[str, Any]) -> bool:
+    """Whether the targets y are floats, and go to a loss of the user's own."""
+    data = _table("data", table["data"])
+    loss = _table("problem", table.get("problem", {})).get("loss", table.get("loss", LOSSES[0]))
+    if loss in LOSSES or "y" not in data or "classes" in data or table.get("published"):
+        return False
+    return bool(as_array(data["y"]).dtype.kind == "f")
 
 
 def graph_table(graph: Any, others: dict[str, Any]) -> Any:

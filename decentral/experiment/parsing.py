@@ -23,11 +23,11 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import MAX_DIGITS, ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
-from decentral.experiment import auto_rounds, written
+from decentral.experiment import auto_rounds, own_data, written
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
-from decentral.experiment.schema import TABLES, Experiment, Fault, TopKeys, toml_values
+from decentral.experiment.schema import FORMER, TABLES, Experiment, Fault, TopKeys, toml_values
 from decentral.kernels import devices
 from decentral.kinds import kind_of
 from decentral.networks import task_loading
@@ -67,10 +67,20 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
     """
     table = read(path)
     overrides = list(overrides)
+    is_stored = Path(path).name == "config.toml" and Path(path).with_name("run.json").is_file()
+    if is_stored and _began_with_former_defaults(table):
+        table["defaults"] = FORMER
     experiment = parse(table, overrides, Path(path).stem, say)
-    if Path(path).name == "config.toml" and Path(path).with_name("run.json").is_file():
+    if is_stored:
         return _with_recorded_origins(experiment, table, overrides, Path(path).parent)
     return experiment
+
+
+def _began_with_former_defaults(stored: dict[str, Any]) -> bool:
+    """Whether the config.toml of a run folder lacks the key `defaults` where a new run has it."""
+    tables = {key: named(stored.get(key, {}), key) for key in ("problem", "data")}
+    outline = Experiment(name="stored", published=bool(stored.get("published")), **tables)  # type: ignore[arg-type]
+    return "defaults" not in stored and outline.may_have_own_data
 
 
 def _with_recorded_origins(e: Experiment, table: dict[str, Any], overrides: list[Override], folder: Path) -> Experiment:
@@ -220,8 +230,6 @@ def parse(
     built["faults"] = [construct(Fault, fault, "faults") for fault in faults]
     top["problem"] = problems.resolved(top.get("problem", {}))
     kind = kind_of(problems.load(top["problem"]["name"]))
-    if top.get("data", {}).get("weighting") == "equal":  # The default has no part in the digest.
-        del top["data"]["weighting"]
     if top.get("data", {}).get("per_rank") is False:
         del top["data"]["per_rank"]
     kind.apply_defaults(top)
@@ -240,6 +248,7 @@ def parse(
         experiment = _with_defaults(
             Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built)
         )
+    experiment = own_data.with_defaults(experiment, content)
     if of_metrics := kind.metric_defaults(experiment.metrics, named(content.get("problem", {}), "problem")):
         experiment = replace(experiment, problem=experiment.problem | of_metrics)
     if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from functools import cached_property
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import tomli_w
 from msgspec import Struct, field, to_builtins
@@ -19,6 +19,7 @@ from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
 from decentral.data.rank_samples import is_per_rank
+from decentral.data.registry import RECIPES
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import starts
 from decentral.experiment.graphs import topologies
@@ -86,6 +87,9 @@ class RecordTable(Struct, frozen=True):
 
 
 WEIGHTINGS = ("equal", "samples")
+FORMER: Final = "0.16.0"
+CURRENT: Final = "0.17.0"
+"""The values of the key `defaults`; see `own_data`."""
 LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
 """The declaration of algorithm.label, which no class has as a field."""
 
@@ -162,6 +166,7 @@ class TopKeys(Top, frozen=True):
     epochs: float = 0.0
     max_rounds: int = 0
     extrapolate: bool | Literal["auto"] = False
+    defaults: Literal["0.16.0", "0.17.0"] = FORMER
 
 
 class Experiment(Top, frozen=True, dict=True):
@@ -191,6 +196,7 @@ class Experiment(Top, frozen=True, dict=True):
         epochs: If it is not 0, the passes over the samples of all agents, in place of `rounds`.
         max_rounds: If it is not 0, the most rounds of all attempts together, for rounds = "auto".
         extrapolate: Whether the state is extrapolated every few rounds. "auto" does so where it applies.
+        defaults: The release whose defaults apply to your own data. It is "0.16.0" for a run that began before 0.17.0.
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -204,6 +210,7 @@ class Experiment(Top, frozen=True, dict=True):
     epochs: Annotated[float, Role.STOPPING] = 0.0
     max_rounds: Annotated[int, Role.STOPPING] = 0
     extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
+    defaults: Annotated[Literal["0.16.0", "0.17.0"], Role.FROM_THE_START] = FORMER
 
     def __post_init__(self) -> None:
         starts.check(self.x0)
@@ -300,9 +307,31 @@ class Experiment(Top, frozen=True, dict=True):
         return "name" in self.data
 
     @property
+    def is_on_named_data(self) -> bool:
+        """Whether [data] names a built-in data set."""
+        name = self.data.get("name")
+        return isinstance(name, str) and (name in RECIPES or name == "synthetic")
+
+    @property
+    def may_have_own_data(self) -> bool:
+        """Whether the key `defaults` can matter; see `own_data`."""
+        if self.published:
+            return False
+        if self.data.get("name") == "diabetes":
+            return self.problem.get("name") in problems.LINEAR
+        return self.is_task or (self.names_data and not self.is_on_named_data)
+
+    @property
+    def has_own_data(self) -> bool:
+        """Whether the defaults for a user's own data apply."""
+        return self.defaults == CURRENT and not self.is_on_named_data
+
+    @property
     def weights_by_samples(self) -> bool:
         """Whether the objective is the loss of the pooled samples, and not the plain mean of the agents' losses."""
-        return self.data.get("weighting") == "samples"
+        if "weighting" not in self.data:
+            return self.has_own_data
+        return bool(self.data["weighting"] == "samples")
 
     @property
     def is_task(self) -> bool:
@@ -344,6 +373,8 @@ class Experiment(Top, frozen=True, dict=True):
         for entry, fault in zip(table["faults"], self.faults, strict=True):
             drop_new_defaults(entry, fault, "faults")
         drop_new_defaults(table, self, "")
+        if self.may_have_own_data:  # Otherwise `parse` would take today's.
+            table["defaults"] = self.defaults
         if self.epochs:
             del table["rounds"]
         for key in ("data", "faults"):
@@ -383,6 +414,8 @@ class Experiment(Top, frozen=True, dict=True):
         table["device"] = table["device"].partition(":")[0]
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]
+        if table.get("defaults") == FORMER:
+            del table["defaults"]
         if per_agent := sites.is_per_agent(self.data):
             table["data"]["path"] = self._sites_digest()
             if isinstance(test := self.data.get("test"), str):
@@ -438,7 +471,8 @@ class Experiment(Top, frozen=True, dict=True):
     def setting(self) -> str:
         """The keys that determine graph, data and losses, as JSON with the seed last. The method does not affect it."""
         table = json.loads(self.essence)
-        return json.dumps([self.gone, *(table.get(part) for part in ("problem", "data", "graph", "dtype", "seed"))])
+        parts = ("problem", "data", "defaults", "graph", "dtype", "seed")
+        return json.dumps([self.gone, *(table.get(part) for part in parts)])
 
     def method(self) -> tuple[Any, Any]:
         """Build (algorithm, estimator) from [algorithm]. Raises ConfigError for unknown names and parameters."""

@@ -63,8 +63,6 @@ class ProblemKind:
     """Whether dtype = "model" is allowed."""
     has_own_test_metrics = False
     """Whether any metric "test_NAME" may exist, so that only `columns` can check the name."""
-    reuse_warning = ""
-    """What the user should know when a stored result is returned."""
 
     def __init__(self, problem_class: Any):
         self.problem_class = problem_class
@@ -137,6 +135,10 @@ class ProblemKind:
     def fitted(self, dataset: Dataset, e: Configuration) -> Dataset:
         """Return the data of a user's function as the loss takes them. Raises DataError."""
         return dataset
+
+    def takes_numbers(self, table: Mapping[str, Any], from_floats: bool) -> bool:
+        """Whether the loss of this table [problem] fits whole numbers as they are. They may have been given as floats."""
+        return bool(self.problem_class.targets == "numbers")
 
     def prepare(self, problem: Any, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         """Make the new losses of this rank ready for a run. COLLECTIVE."""

@@ -169,9 +169,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         total_weight: float = count
         if rows.weights is not None:
             total_weight = pooling.total(rows.weights, ranks)
-        data: dict[str, Any] = {"weighting": "samples", "regression": problem == "least-squares"}
-        if self.fit_intercept:
-            data["intercept"] = "free"
+        data: dict[str, Any] = {"regression": problem == "least-squares", "intercept": bool(self.fit_intercept)}
         deviations: Array | float = 1.0
         if self.standardize:
             rows, deviations = _scaled(rows, ranks)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +13,7 @@ from decentral.kinds.neural import NeuralKind
 from decentral.networks import task_digest, weights
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.keys import UNREADABLE
+from decentral.networks.losses import LOSSES
 from decentral.networks.targets import for_loss
 from decentral.networks.tensors import tensor_of, warn_of_missing_device
 from decentral.problems.neural import NeuralProblem
@@ -57,6 +58,11 @@ class ArrayKind(ModuleKind):
         if "loss" not in e.problem:  # a subclass with other keys
             return dataset
         return for_loss(dataset, e.problem["loss"])
+
+    def takes_numbers(self, table: Mapping[str, Any], from_floats: bool) -> bool:
+        if "loss" not in table:  # a subclass with other keys
+            return False
+        return table["loss"] == "mse" or (from_floats and table["loss"] not in LOSSES)
 
     def digests(
         self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()

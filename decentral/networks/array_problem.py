@@ -388,11 +388,15 @@ class TorchModule(NeuralProblem):
             out[a : a + step] = self._gradients(rows[agent[a : a + step]], self._X[chunk, None], self._y[chunk, None])
         return self.array_of(out if index is None else out.view(*index.shape, self.d))
 
-    def refuse_table(self) -> None:
+    def refuse_single_samples(self) -> None:
         if not self._is_plain_mean:
             raise ProblemError(
-                'the estimator takes gradients of single samples, in which the weights of the loss cancel: use "sgd"'
+                "the estimator takes gradients of single samples, in which the weights of the loss cancel: "
+                'use algorithm.estimator = { name = "sgd", batch = 32 }'
             )
+
+    def refuse_table(self) -> None:
+        self.refuse_single_samples()
         held = len(self.X) * self.d * self._dtype.itemsize
         if held > TABLE:
             raise ProblemError(

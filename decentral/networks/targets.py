@@ -6,7 +6,6 @@ Several targets per sample arrive here as floats. Integer targets with the shape
 from __future__ import annotations
 
 import numpy as np
-from msgspec.structs import replace
 
 from decentral import logs
 from decentral.data.dataset import USE_TASK, Dataset
@@ -30,18 +29,17 @@ def for_loss(dataset: Dataset, loss: str) -> Dataset:
     if dataset.text or not labels or isinstance(labels[0], str):
         return dataset
     if loss == "mse" and len(labels) > 2:
-        values = np.array(labels, np.float64)
-        test = dataset.test and (dataset.test[0], values[dataset.test[1]])
-        return replace(dataset, y=values[dataset.y], classes=(), test=test, public=None)
+        return dataset.with_numeric_targets()
+    if loss == "mse" or (dataset.from_floats and loss not in LOSSES):  # The loss gets the numbers themselves.
+        return dataset
     remedy = f"If they are quantities, set data.regression = true. To pass them on unchanged, {USE_TASK}"
     if [label for label in labels if label < 0] == [IGNORE_INDEX] and "classes" not in dataset.parameters:
         raise DataError(
             f"{what} has targets of {IGNORE_INDEX}, which would be a class and not an ignore_index. {remedy}"
         )
-    passed = (-1, 1) if loss == "mse" else tuple(range(len(labels)))
-    if labels != passed or (dataset.from_floats and loss not in LOSSES):
+    if labels != tuple(range(len(labels))):
         log.warning(
             f"{what} has targets from {min(labels)} to {max(labels)}. They are taken as the labels of {len(labels)} "
-            f"classes, which the loss gets as the integers {passed[0]} to {passed[-1]}. {remedy}"
+            f"classes, which the loss gets as the integers 0 to {len(labels) - 1}. {remedy}"
         )
     return dataset

@@ -41,7 +41,8 @@ class Task:
         ProblemError: If an argument cannot be used.
 
     Notes:
-        A run calls `model.train()`, and `model.eval()` for metrics. Afterwards each layer has its own mode again. The module
+        A run calls `model.train()`, and `model.eval()` for metrics. If the model is in training mode, a layer on which you have
+        called `eval()` stays in evaluation mode. Afterwards each layer has its own mode again. The module
         keeps its types. The method computes in float64 for a float64 module, and otherwise in float32. The mean model
         has the mean of the agents' buffers, and pooled statistics for BatchNorm. With `device = "cuda"`, the module
         and the tensors of each batch move to the GPU. Only an agent's own rank calls `train` if it is a function.

@@ -67,6 +67,40 @@ def of_data(task: Task, has_workers: bool = False) -> DataDigest:
     return of_datasets(datasets, has_workers, labels)
 
 
+def has_all_samples(task: Task, datasets: list[Any]) -> bool:
+    """Whether the digests cover every sample of the common data and of these sites. A `collate_fn` may read files."""
+    common, labels = _common_data(task)
+    return task.collate_fn is None and _is_hashed_whole([labels, *common, *datasets], 0)
+
+
+def _is_hashed_whole(value: Any, depth: int) -> bool:
+    """Whether `_feed` leaves out nothing of a value."""
+    torch = import_torch()
+    if isinstance(value, str | bytes | int | float | range | np.generic | None):
+        return True
+    if isinstance(value, np.ndarray) and not value.dtype.hasobject:
+        return value.size <= MAX_ENTRIES
+    if isinstance(value, torch.Tensor):
+        return bool(value.layout == torch.strided and value.numel() <= MAX_ENTRIES)
+    parts = _parts(value)
+    if parts is None or len(parts) > MAX_ITEMS or depth >= MAX_DEPTH:
+        return False
+    return all(_is_hashed_whole(part, depth + 1) for part in parts)
+
+
+def _parts(value: Any) -> Any:
+    """Return what a container consists of, or None for an object of an unknown type."""
+    if isinstance(value, Mapping):
+        return value.items()
+    if isinstance(value, list | tuple | np.ndarray):
+        return value
+    if isinstance(value, CodeType):
+        return [value.co_code, value.co_consts, value.co_names]
+    if isinstance(value, import_torch().utils.data.Dataset) and type(value).__module__.startswith("torch."):
+        return vars(value).values()  # A user's class may also hold caches, counters and local paths.
+    return None
+
+
 def _common_data(task: Task) -> tuple[list[Any], Any]:
     datasets = []
     if not task.has_sites:
@@ -234,15 +268,9 @@ def _feed(digest: Any, value: Any, depth: int, convert: Callable[[Any], Any] | N
         packed = _beginning(value.detach()).to("cpu", copy=True, memory_format=torch.contiguous_format)
         digest.update(packed.view(-1).view(torch.uint8).numpy())
         parts = value.shape
-    elif isinstance(value, Mapping):
-        parts = value.items()
-    elif isinstance(value, list | tuple | np.ndarray):
-        parts = value
-    elif isinstance(value, CodeType):
-        parts = [value.co_code, value.co_consts, value.co_names]
-    elif isinstance(value, torch.utils.data.Dataset) and type(value).__module__.startswith("torch."):
-        parts = vars(value).values()  # A user's class may also hold caches, counters and local paths.
-    if depth < MAX_DEPTH:
+    else:
+        parts = _parts(value)
+    if parts is not None and depth < MAX_DEPTH:
         for part in islice(parts, MAX_ITEMS):
             _feed(digest, part, depth + 1, convert)
 

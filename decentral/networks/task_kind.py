@@ -43,7 +43,6 @@ class TaskKind(ModuleKind):
     is_task = True
     has_own_dtype = True
     has_own_test_metrics = True
-    reuse_warning = "only a few samples of the task were compared with this stored run"
 
     # --- configuration ---
 
@@ -127,6 +126,7 @@ class TaskKind(ModuleKind):
         if _has_gradient_metric(e.metrics):
             _warn_of_gradient_floor(problem, e, ranks)
         problem.digests.update(agent["digest"] for agent in agents if "digest" in agent)
+        problem.has_all_samples = all(agent["is_whole"] for agent in agents)
         sites = [duplicates.Site(*agent["site"]) for agent in agents if "site" in agent]
         for warning in duplicates.warnings(sites, "the length and some samples of what `train` returns"):
             log.warning(warning)
@@ -257,6 +257,7 @@ def _site(problem: TaskProblem, share: Share) -> dict[str, Any]:
     if problem.task.has_site_tests:
         datasets.append(problem.test_sets[test_source(share.agent)])
         digest = task_digest.of_datasets(datasets, has_workers)
+    entries["is_whole"] = task_digest.has_all_samples(problem.task, datasets)
     if datasets:
         entries["digest"] = digest.described(SITE.format(share.agent))
     return entries

@@ -50,7 +50,7 @@ class TaskModel:
         self.task = task
         self.module = task.model
         self.modes = Modes(self.module)
-        _check(self.module, self.modes)
+        _check(self.module)
         self.parameters = {name: p for name, p in self.module.named_parameters() if p.requires_grad}
         self._lengths = [p.numel() for p in self.parameters.values()]
         self.start = torch.empty(sum(self._lengths), dtype=getattr(torch, dtype))
@@ -254,24 +254,12 @@ class TaskModel:
         return arrays
 
 
-def _check(module: nn.Module, modes: Modes) -> None:
+def _check(module: nn.Module) -> None:
     if not any(parameter.requires_grad for parameter in module.parameters()):
         raise ProblemError("the module has no trainable parameters (requires_grad): there is nothing to learn")
     for name, parameter in module.named_parameters():
         if parameter.requires_grad and parameter.is_complex():
             raise ProblemError(f'the parameter "{name}" is complex: store it as real, and use torch.view_as_complex')
-    if not module.training:
-        return
-    in_evaluation = {name: layer for name, layer in module.named_modules() if not layer.training}
-    with modes.switched(training=True):
-        woken = {name: layer for name, layer in in_evaluation.items() if layer.training}
-    for name, layer in woken.items():
-        if isinstance(layer, nn.modules.batchnorm._NormBase):
-            log.warning(
-                f'layer "{name}" is in evaluation mode, but the run calls model.train(): to keep its statistics '
-                "frozen, override train()"
-            )
-            break
 
 
 def _numbers(metrics: Any) -> dict[str, float]:

@@ -88,6 +88,7 @@ class TaskProblem(NeuralProblem):
         score_names: The names of its scores.
         eval_batch: The batch size for metrics.
         digests: The result of `ProblemKind.digests`.
+        has_all_samples: Whether these cover every sample.
         data_facts: The entry "data" of run.json.
     """
 
@@ -122,6 +123,7 @@ class TaskProblem(NeuralProblem):
         self.metric_names: tuple[str, ...] = ()
         self.score_names: tuple[str, ...] = ()
         self.digests: dict[str, str] = {}
+        self.has_all_samples = False
         self.data_facts = DataFacts()
         self._last_batches: dict[int, tuple[Request, Any]] = {}  # SVRG uses each one twice.
         self._measured: dict[int, Steps] = {}  # by agent. Copies of the problem share it.

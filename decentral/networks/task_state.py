@@ -15,9 +15,22 @@ from decentral.errors import ProblemError
 log = logs.Logger(__name__)
 
 
+def _frozen_layers(module: nn.Module) -> Iterator[nn.Module]:
+    """Yield the parts of a training module on which `eval` was called.
+
+    A part that has training layers inside is not among them: it is a loaded model, to which adapters were added.
+    """
+    for child in module.children():
+        if child.training:
+            yield from _frozen_layers(child)
+        elif not any(layer.training for layer in child.modules()):
+            yield child
+
+
 class Modes:
     """Switches a module as a plain loop does: to training mode once, and out of it only for an evaluation.
 
+    A layer that the user has put into evaluation mode, beside training ones, stays so.
     A layer may override `train` to do more than set its flag, as an adapter does that merges into a frozen weight.
     """
 
@@ -26,6 +39,7 @@ class Modes:
         self._layers = list(module.modules())
         self._given: list[bool] = []  # It is empty unless the training has started.
         self._in_training: list[bool] = []
+        self._frozen: list[nn.Module] = []
 
     def _flags(self) -> list[bool]:
         return [layer.training for layer in self._layers]
@@ -34,10 +48,18 @@ class Modes:
         """Call `train`, unless the module is still as that call left it."""
         if not self._given:
             self._given = self._flags()
+            self._frozen = []
+            if self._module.training:
+                self._frozen = list(_frozen_layers(self._module))
         elif self._flags() == self._in_training:
             return
-        self._module.train()
+        self._train()
         self._in_training = self._flags()
+
+    def _train(self) -> None:
+        self._module.train()
+        for layer in self._frozen:
+            layer.eval()
 
     def restore(self) -> None:
         """Give each layer the mode that it had before `start_training`."""
@@ -67,7 +89,7 @@ class Modes:
                 afterwards.callback(self.restore)
             self.start_training()
             if not training:
-                afterwards.callback(self._module.train)
+                afterwards.callback(self._train)
                 self._module.eval()
             yield
 

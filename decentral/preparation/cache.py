@@ -10,8 +10,8 @@ import numpy as np
 from decentral import logs, problems
 from decentral.data import sparse
 from decentral.experiment import Experiment
-from decentral.experiment.assembly import has_free_intercept
 from decentral.experiment.graphs import topologies
+from decentral.experiment.own_data import has_free_intercept
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood.ranks import Ranks
 
@@ -69,8 +69,8 @@ class Cache(dict[str, Any]):
 _last = Cache()
 
 
-def cache_for(e: Experiment, ranks: Ranks) -> Cache:
-    """The cache of the last set-up if it had the same setting, else a new one.
+def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
+    """The cache of the last set-up if it had the same setting and `variant` of its losses, else a new one.
 
     Nothing is shared under MPI, where all ranks would have to agree, nor with users' code, which may have changed.
     """
@@ -83,7 +83,8 @@ def cache_for(e: Experiment, ranks: Ranks) -> Cache:
     built_in_graph = topologies.family_of(topology) or topology.startswith("file:")
     if not built_in_graph or problem not in problems.NAMES or ":" in str(e.data.get("name")):
         return Cache()
-    if _last.setting != e.setting:
+    setting = f"{e.setting} {variant}"
+    if _last.setting != setting:
         _last.previous = None
-        _last = Cache(e.setting, (e.problem, e.dtype, e.gone, e.weights_by_samples, has_free_intercept(e)), _last)
+        _last = Cache(setting, (e.problem, e.dtype, e.gone, e.defaults, variant, has_free_intercept(e)), _last)
     return _last

@@ -155,8 +155,6 @@ def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data
     check_variable_length(e, method, problem.d)
     _check_metrics(e, problem, data)
     _check_nonsmooth(e, method, problem)
-    if weights_of(problem) is not None:
-        _check_weighting(e, method, problem)
     if method.public:
         _check_distillation(e, method, problem)
 
@@ -207,22 +205,31 @@ def with_first_step(e: Experiment, method: Any) -> Any:
     return replace(method, step_size=e.schedule.a / e.schedule.b**e.schedule.exponent)
 
 
-def _check_weighting(e: Experiment, method: Algorithm, problem: Problem) -> None:
-    given = 'data.weighting = "samples"'
-    steps_with_adamw = method.optimizer_rule.is_adamw
-    if steps_with_adamw and not method.adamw_keeps_weights:
-        raise ConfigError(
-            f"{given} multiplies each agent's gradient by its weight, which the agent's own AdamW in {method.label} would "
+def why_unweighted(method: Algorithm) -> str:
+    """Return why the agents of a method cannot count by their samples, or ""."""
+    if method.optimizer_rule.is_adamw and not method.adamw_keeps_weights:
+        return (
+            f"multiplies each agent's gradient by its weight, which the agent's own AdamW in {method.label} would "
             'cancel: use "lt-admm-cc-inner", "all-reduce", or "fedavg" with the estimator "adamw"'
         )
     if method.public:
-        raise ConfigError(f"{given} needs a common loss, and {method.label} exchanges only predictions: leave it out")
-    try:
-        problem.merged()
-    except (AttributeError, TypeError):
-        raise ConfigError(
-            f"{given} needs a problem with the field `ptr`, or a method `merged`: {describe(e)} has neither"
-        ) from None
+        return f"needs a common loss, and {method.label} exchanges only predictions: use another method"
+    return ""
+
+
+def check_weighting(e: Experiment, method: Algorithm, problem: Problem, sizes: Array) -> None:
+    """Raise ConfigError if the agents should count by their samples, cannot, and have unequal numbers of them."""
+    if not e.weights_by_samples or weights_of(problem) is not None:
+        return
+    if sizes.max() - sizes.min() <= 1 and sample_weights.KEY not in e.data:
+        return
+    why = why_unweighted(method)
+    if not why:
+        why = f"needs a problem with the field `ptr`, or a method `merged`, and {describe(e)} has neither: add one"
+    raise ConfigError(
+        f'the agents have {sizes.min():,} to {sizes.max():,} samples, and data.weighting = "samples" {why}. '
+        'Or set data.weighting = "equal", so that all agents count alike'
+    )
 
 
 def _check_nonsmooth(e: Experiment, method: Algorithm, problem: Problem) -> None:

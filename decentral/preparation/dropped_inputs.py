@@ -1,35 +1,34 @@
-"""Warn if the ranks give different data or starting points to a run that reads only those of rank 0."""
+"""Refuse ranks that give different data or starting points to a run that reads only those of rank 0."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
 
-from decentral import logs
 from decentral.data import rank_samples
 from decentral.data.site_paths import FILE_KEYS
 from decentral.data.sites import is_per_agent
-from decentral.errors import listed
+from decentral.errors import ConfigError, listed
 from decentral.experiment import Experiment, starts
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.common_data import stamp
 
-log = logs.Logger(__name__)
 DATA_REMEDY = (
     f'To train on the samples of every rank, pass {rank_samples.EXAMPLE}, or set data.path = "clients/{{agent}}.csv"'
 )
 
 
-def warn(e: Experiment, ranks: Ranks) -> None:
+def refuse(e: Experiment, ranks: Ranks) -> None:
     """Compare the files of all ranks, which include the arrays of `configure`. COLLECTIVE."""
     stamps = ranks.all_gather(_stamps(e))
-    if ranks.rank > 0:
-        return
     if others := _differing(stamps, FILE_KEYS):
-        log.warning(f"the data differ on rank {listed(others)}, and the run uses only those of rank 0. {DATA_REMEDY}")
+        raise ConfigError(
+            f"the data differ on rank {listed(others)}, and the run would use only those of rank 0. {DATA_REMEDY}. "
+            "Otherwise give all ranks the same data"
+        )
     if others := _differing(stamps, ("x0",)):
-        log.warning(
-            f"x0 differs on rank {listed(others)}, and the run uses only that of rank 0. To start each agent at its "
+        raise ConfigError(
+            f"x0 differs on rank {listed(others)}, and the run would use only that of rank 0. To start each agent at its "
             "own point, pass a row for each on all ranks: x0=numpy.array(comm.allgather(x))"
         )
 

@@ -62,13 +62,13 @@ class Columns:
         return self.variance > CONSTANT * self.mean_square
 
 
-def warnings(data: Data | None, problem: Problem, ranks: Ranks) -> list[str]:
+def warnings(data: Data, problem: Problem, ranks: Ranks) -> list[str]:
     """Return a warning that names the badly scaled columns and a remedy, or []. COLLECTIVE."""
-    if data is None or not isinstance(problem, LinearModel | Softmax):
+    if not isinstance(problem, LinearModel | Softmax):
         return []
     dataset = data.dataset
     scale = dataset.parameters.get("scale")
-    if scale == "standard" or data.coordinates is not None:
+    if scale == "standard":
         return []
     columns = _columns(problem.X, ranks, is_private=data.shares is not None)
     if columns.rows < FEWEST:

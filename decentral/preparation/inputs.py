@@ -92,7 +92,10 @@ def of_setup(e: Experiment, setup: Setup) -> Inputs:
     files = _files(e)
     if not digests and not files:
         return Inputs()
-    return Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=files)
+    inputs = Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=files)
+    if getattr(setup.problem, "has_all_samples", False):
+        inputs.has_all_samples = True
+    return inputs
 
 
 def changed_files(e: Experiment, record: RunRecord) -> list[str]:

@@ -2,47 +2,89 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 
+from decentral import problems
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data, build_graph, without_data
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import common_data, preconditioning, sites, weights
+from decentral.preparation import common_data, feature_scales, objective, preconditioning, sites, weights
 from decentral.preparation.reading import Reading
-from decentral.problems import Problem
+from decentral.problems import AUTO, PRECONDITION, Problem
+from decentral.problems.pooled import can_pool
 from decentral.state import Array
 
 
 @dataclass(frozen=True)
 class Losses:
-    """The losses of some agents. `data` is None if the problem brings its own."""
+    """The losses of some agents.
+
+    Attributes:
+        data: None if the problem brings its own.
+        table: The table [problem] without "auto".
+        warnings: Those about badly scaled features.
+    """
 
     data: Data | None
     problem: Problem
+    table: dict[str, Any]
+    warnings: list[str] = field(default_factory=list)
 
 
-def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, reading: Reading) -> Losses:
-    """Return the losses of this rank's agents, ready for a run. `source` is from `ProblemKind.load`. COLLECTIVE."""
+def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, reading: Reading, can_weight: bool) -> Losses:
+    """Return the losses of this rank's agents, ready for a run. COLLECTIVE.
+
+    Args:
+        source: The result of `ProblemKind.load`.
+        can_weight: Whether the method allows agents to count by their samples.
+    """
     graph = hood.graph
     own = graph.ids[hood.agents]
     data = _data(e, ranks, graph, hood.placement, reading.first_reader)
     if data is None:
         problem = ranks.together(lambda: without_data(e, own, graph.n_agents + len(e.gone), source))
+        losses = Losses(None, problem, e.problem)
     else:
-        data = weights.normalized(e, data, own, ranks)
-        data = preconditioning.applied(e, data, own, ranks, reading)
-        problem = ranks.together(lambda: data.problem(e, own))
-    if e.weights_by_samples:
+        losses = _on_data(e, weights.normalized(e, data, own, ranks), own, ranks, reading)
+    problem = losses.problem
+    if e.weights_by_samples and can_weight and can_pool(problem):
         samples = hood.sum(np.array([float(problem.sizes.sum())]))[0]
         problem.mean_size = float(samples) / graph.n_agents
     e.kind.prepare(problem, e, ranks, hood.device)
-    return Losses(data, problem)
+    return losses
+
+
+def _on_data(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Reading) -> Losses:
+    """Return the losses on these data, in the coordinates that problem.precondition chooses. COLLECTIVE."""
+    e = objective.with_l2(e, data, ranks)
+    if e.problem["name"] in problems.LINEAR:
+        data = replace(data, l2=e.problem["l2"])
+    asked = problems.preconditioning_of(e.problem)
+    if asked == AUTO and reading.is_continued:  # The state is in the coordinates with which the run began.
+        asked = reading.coordinates is not None
+    if asked is not True:
+        plain = _with_precondition(e, False)
+        problem = ranks.together(lambda: data.problem(plain, own))
+        warnings = feature_scales.warnings(data, problem, ranks)
+        if asked is False or not (warnings or preconditioning.would_help(e, data, own, ranks)):
+            return Losses(data, problem, plain.problem, warnings)
+        del problem
+    e = _with_precondition(e, True)
+    data = preconditioning.applied(e, data, own, ranks, reading)
+    return Losses(data, ranks.together(lambda: data.problem(e, own)), e.problem)
+
+
+def _with_precondition(e: Experiment, value: bool) -> Experiment:
+    if problems.preconditioning_of(e.problem) != AUTO:
+        return e
+    return objective.with_problem(e, e.problem | {PRECONDITION: value})
 
 
 def of_first_agent(e: Experiment) -> Losses:
@@ -54,7 +96,8 @@ def of_first_agent(e: Experiment) -> Losses:
         data = sites.load(e, ranks, graph, np.zeros(graph.n_agents, np.int64))
     else:
         data = Data.load(e, graph.n_agents + len(e.gone), graph=graph)
-    return Losses(data, data.problem(e, graph.ids[:1]))
+    e = objective.with_l2(e, data, ranks)
+    return Losses(data, data.problem(e, graph.ids[:1]), e.problem)
 
 
 def for_model(e: Experiment, data: Data | None = None, agent: int = 0) -> Problem:

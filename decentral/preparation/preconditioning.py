@@ -13,26 +13,35 @@ from msgspec.structs import replace
 
 from decentral import logs, problems
 from decentral.data import agreement, lazy, partition, sparse
+from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_summaries import InBatches
+from decentral.data.sites import FEWEST_ROWS
 from decentral.errors import DataError
 from decentral.experiment import Experiment
-from decentral.experiment.assembly import Data, has_free_intercept
+from decentral.experiment.assembly import Data
+from decentral.experiment.own_data import has_free_intercept
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import rare_rows
 from decentral.preparation.reading import Reading
 from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates, heaviest
 from decentral.state import Array
 
 log = logs.Logger(__name__)
+MOST_EXAMINED = 256
+"""Up to this many features, "auto" measures the condition number. Of a wider table it looks only at the scales."""
+WELL_CONDITIONED = 30.0
+"""The condition number of the Hessian bound up to which "auto" keeps the original coordinates."""
 GRID = 2.0**-51
 """Multiples of this add up without rounding, and so in any order, while their sum is below 2."""
 
 
 class Rows(NamedTuple):
-    """The samples of an agent, and their weights if they have any."""
+    """The samples of an agent, and their weights if they have any. No product that it sends is over fewer than `fewest_rows`."""
 
     X: Any
     weights: Array | None
+    fewest_rows: int = 1
 
     @property
     def total_weight(self) -> float:
@@ -71,39 +80,61 @@ class Rows(NamedTuple):
         """Return some columns of sparse samples as dense rows, of which only a block is made at a time."""
         chosen = self.X[:, columns]
         X = lazy.Rows(chosen.shape[0], lambda index: chosen[index].toarray(), lazy.Origin.TEMPORARY)
-        return Rows(X, self.weights)
+        return self._replace(X=X)
 
 
 def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Reading) -> Data:
-    """Return the data with their `coordinates`, if the configuration asks for any. COLLECTIVE.
+    """Return the data with their `coordinates`. COLLECTIVE.
 
     Args:
         own: The ids of this rank's agents.
         reading: It has the coordinates of the state that the run continues from. Another processor would find others.
     """
-    if not problems.is_preconditioned(e.problem):
-        return data
-    if reading.lacks_coordinates:
+    if reading.is_continued and reading.coordinates is None:
         log.warning(
             "problem.precondition has no effect on this run, because version 0.15.0 began it on sparse samples: "
             "--force starts a preconditioned one"
         )
         return data
-    X, _, ptr = ranks.together(lambda: partition(data.dataset, data.owner, own))
-    weights = data.weights_of(own)
-    rows = {}
-    for agent, first, end in zip(own.tolist(), ptr[:-1], ptr[1:], strict=True):
-        rows[agent] = Rows(sparse.taken(X, slice(first, end)), None)
-        if weights is not None:
-            rows[agent] = rows[agent]._replace(weights=weights[first:end])
+    rows = _rows(e, data, own, ranks)
     coordinates: AnyCoordinates
-    if sparse.is_sparse(X):
+    if sparse.is_sparse(data.dataset.X):
         coordinates = _sparse_coordinates(e, rows, ranks)
     else:
         coordinates = _coordinates(e, rows, ranks)
     if reading.coordinates is not None and _fits(reading.coordinates, coordinates):
         coordinates = reading.coordinates
     return replace(data, coordinates=coordinates)
+
+
+def would_help(e: Experiment, data: Data, own: Array, ranks: Ranks) -> bool:
+    """Whether a narrow table is ill-conditioned, as correlated columns and one-hot columns beside an intercept make it. COLLECTIVE."""
+    if sparse.is_sparse(data.dataset.X) or data.dataset.X.shape[1] > MOST_EXAMINED:
+        return False
+    coordinates = _coordinates(e, _rows(e, data, own, ranks), ranks)
+
+    def is_ill_conditioned() -> bool:
+        features = coordinates.features
+        change = coordinates.to_original(np.eye(features))  # Its singular values are 1/√λ of the Hessian bound.
+        lengths = np.linalg.svd(change, compute_uv=False)[: coordinates.directions]
+        return bool(len(lengths) and (lengths[0] / lengths[-1]) ** 2 > WELL_CONDITIONED)
+
+    return bool(ranks.share(is_ill_conditioned))
+
+
+def _rows(e: Experiment, data: Data, own: Array, ranks: Ranks) -> dict[int, Rows]:
+    """Return the samples of this rank's agents. The files of sites are treated alike on any number of ranks. COLLECTIVE."""
+    fewest_rows = 1
+    if data.shares is not None and (ranks.size > 1 or not is_per_rank(e.data)):
+        fewest_rows = e.data.get("fewest_rows", FEWEST_ROWS)
+    X, _, ptr = ranks.together(lambda: partition(data.dataset, data.owner, own))
+    weights = data.weights_of(own)
+    rows = {}
+    for agent, first, end in zip(own.tolist(), ptr[:-1], ptr[1:], strict=True):
+        rows[agent] = Rows(sparse.taken(X, slice(first, end)), None, fewest_rows)
+        if weights is not None:
+            rows[agent] = rows[agent]._replace(weights=weights[first:end])
+    return rows
 
 
 def announce(e: Experiment, data: Data | None) -> None:
@@ -195,7 +226,16 @@ def _products(rows: Rows, mean: Array, size: Array, axes: int) -> Array:
         for block, roots in rows.blocks():
             total += np.square(roots * (block - mean) / size).sum(axis=0)
         return total
+    group = None
+    if rows.fewest_rows > 1:
+        group = rare_rows.group_of(rows.blocks, rows.fewest_rows)
+    if group is not None:
+        total += np.diag(group.squares / size**2)
+    first = 0
     for block, roots in rows.blocks(LEAST_BLOCK):
+        if group is not None:
+            block = group.averaged(block, first)
+            first += len(block)
         standardized = roots * (block - mean) / size
         total += standardized.T @ standardized
     return total

@@ -37,15 +37,7 @@ from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import (
-    checks,
-    communication,
-    extrapolation,
-    feature_scales,
-    preconditioning,
-    same_code,
-    sites,
-)
+from decentral.preparation import checks, communication, extrapolation, objective, preconditioning, same_code, sites
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.graph_migration import StoredGraph
 from decentral.preparation.losses import Losses, of_rank
@@ -205,9 +197,9 @@ def load_problem(
         e = stored.with_order(e)
     # A run that another version began may have other rows or another graph than new runs of the same setting.
     cache = Cache()
-    keeps_coordinates = reading.coordinates is not None or reading.lacks_coordinates
+    keeps_coordinates = reading.coordinates is not None or reading.is_continued
     if losses is None and not reading.first_reader and stored is None and not keeps_coordinates:
-        cache = cache_for(e, ranks)
+        cache = cache_for(e, ranks, _variant_of_losses(e))
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
     workers = 0
     if e.kind.is_task:
@@ -227,16 +219,19 @@ def load_problem(
         if losses is None:
             source = e.kind.load(e, ranks)
             same_code.require(e, ranks)  # Loading may have extended the import path.
+            e = objective.for_source(e, source, graph, ranks)
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
             cleanup.enter_context(closed_on_error(hood))
             if trouble := ranks.trouble():
                 log.warning(Notice.of(Topic.SPEED, trouble))
-            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading))
+            can_weight = not checks.why_unweighted(method)
+            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading, can_weight))
+            e = objective.with_problem(e, local.table)
         else:
             same_code.require(e, ranks)
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype)
             cleanup.enter_context(closed_on_error(hood))
-            local = Losses(None, losses)
+            local = Losses(None, losses, e.problem)
         problem = local.problem
         preconditioning.announce(e, local.data)
         unify_start(e, problem, ranks)
@@ -248,7 +243,7 @@ def load_problem(
         if by_smoothness(estimator):
             curvatures = *curvatures[:2], tickets_of(problem).smoothness
         constants = _constants(curvatures, method, problem, hood)
-        warnings = cache.once("scales", lambda: feature_scales.warnings(local.data, problem, ranks))
+        warnings = local.warnings
         for warning in warnings:  # F* and the search may take long on such features.
             log.warning(warning)
         f_star = None
@@ -259,11 +254,15 @@ def load_problem(
         sizes = np.zeros(graph.n_agents, np.int64)
         sizes[hood.agents] = problem.sizes
         sizes = hood.sum(sizes)
+        if losses is None:
+            checks.check_weighting(e, method, problem, sizes)
         everybody = graph.n_agents + len(e.gone)
         estimator = site_batches.for_agents(estimator, graph.ids, everybody, sizes.tolist(), least_batch(problem))
         has_unequal_batches = site_batches.has_site_batches(estimator) and np.ptp(estimator.batch) > 0
         if has_unequal_batches and (bias := checks.bias_of_small_batches(method, estimator, problem)):
             log.warning(bias)
+        if checkpoint is None and getattr(site_batches.with_largest_batch(estimator), "batch", 0) == 1:
+            ranks.together(problem.refuse_single_samples)
         oracle = _oracle(e, problem, estimator, hood, ranks)
         setup = Setup(method, hood, oracle, problem=problem, data=local.data, placement=hood.placement, f_star=f_star)
         if not e.schedule.is_constant:
@@ -330,6 +329,12 @@ def _use(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int) -> None
     setup.rounds_per_epoch = resolved.rounds_per_epoch
     if setup.schedule is not None:
         setup.schedule = resolved.schedule
+
+
+def _variant_of_losses(e: Experiment) -> tuple[bool, ...]:
+    """Return what the method decides about the losses of a setting: their weights, and their coordinates."""
+    can_weight = e.weights_by_samples and not checks.why_unweighted(e.method()[0])
+    return can_weight, objective.keeps_coordinates(e)
 
 
 def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
@@ -446,7 +451,8 @@ def _constants(curvatures: Iterable[Array], method: Any, problem: Problem, hood:
 def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborhood, mu: float) -> float:
     """Compute the optimal value F*. The gradient tolerance aims at an error of 1e-17, by F(x) − F* ≤ ‖∇F(x)‖²/2μ. COLLECTIVE."""
     start = None
-    if data is not None and data.rows >= OVERDETERMINED * problem.d:  # this halves the time
+    # A start from a subsample halves the time. That of a site might be a single row.
+    if data is not None and data.shares is None and data.rows >= OVERDETERMINED * problem.d:
         subsample = data.problem(e, hood.graph.ids[hood.agents], 8)
         start, _ = optimum(with_mean_size(subsample, problem, 8), hood, 1e-2)
     return float(optimum(problem, hood, max(1e-13, (2e-17 * max(mu, 0.0)) ** 0.5), start)[1])

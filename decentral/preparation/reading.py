@@ -25,14 +25,14 @@ class Reading:
         reader: The value of data.reader, if it is not that of the configuration.
         graph_folder: The folder whose run.json describes the graph of a graph file.
         coordinates: With problem.precondition, those of the state that the run continues from.
-        lacks_coordinates: Whether that state has none in spite of the key. Version 0.15.0 left sparse samples as they were.
+        is_continued: Whether there is such a state, of a run that may be preconditioned.
     """
 
     first_reader: bool = False
     reader: str | None = None
     graph_folder: Path | None = None
     coordinates: AnyCoordinates | None = None
-    lacks_coordinates: bool = False
+    is_continued: bool = False
 
     @classmethod
     def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
@@ -47,8 +47,8 @@ class Reading:
         coordinates = None
         if checkpoint.coordinates:
             coordinates = restored(checkpoint.coordinates)
-        lacks_coordinates = coordinates is None and problems.is_preconditioned(e.problem)
-        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates, lacks_coordinates)
+        is_continued = bool(problems.preconditioning_of(e.problem))
+        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates, is_continued)
 
     def applied(self, e: Experiment) -> Experiment:
         """Return the experiment with this `reader`, and tell the user of any older reading."""

@@ -13,8 +13,8 @@ from decentral.data import duplicates, sites
 from decentral.data.rank_samples import DividedSamples, is_per_rank, samples_of
 from decentral.data.site_paths import names_of, unclaimed
 from decentral.errors import ConfigError, listed
-from decentral.experiment import Experiment, memory, starts
-from decentral.experiment.assembly import Data, build_graph, needs_dense, notes_on_keys
+from decentral.experiment import Experiment, memory, own_data, starts
+from decentral.experiment.assembly import Data, build_graph, keeps_numbers, needs_dense, notes_on_keys, with_targets
 from decentral.experiment.graphs import topologies
 from decentral.experiment.schema import adopt_essence, copy_digest
 from decentral.experiment.site_files import SiteTable, combined, site_digests
@@ -44,7 +44,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     if ranks.size > 1:
         if len(set(ranks.all_gather(sites.is_per_agent(e.data)))) > 1:
             raise ConfigError("only some ranks have data.per_rank, or {agent} in data.path: give it to all of them")
-        dropped_inputs.warn(e, ranks)
+        dropped_inputs.refuse(e, ranks)
     if not sites.is_per_agent(e.data):
         if ranks.size > 1 and ranks.share(lambda: "path" in e.data or starts.is_file(e.x0)):
             with suppress(ConfigError):  # Whatever needs the file reports it.
@@ -113,12 +113,21 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
         readers = table.ranks % ranks.size
         readers[np.isin(table.agents, graph.ids)] = placement
         names = dict(zip(table.agents.tolist(), names_of(graph.names, table.agents), strict=True))
-        numbers = problems.load(e.problem["name"]).targets == "numbers"
+        numbers = problems.load(e.problem["name"]).targets == "numbers" or keeps_numbers(e)
         mine = table.agents[readers == ranks.rank].tolist()
         hosts = ranks.hosts()
         moved = table.agents[(readers == ranks.rank) & (readers != table.ranks)].tolist()
         ranks.together(lambda: _check_moved(table, moved, names, hosts[ranks.rank]))
-        dataset, shares = sites.load(table, names, mine, ranks.gather, e.seed, numbers, needs_dense(e), ranks.size > 1)
+        dataset, shares = sites.load(
+            own_data.with_intercept(e, table),
+            names,
+            mine,
+            ranks.gather,
+            e.seed,
+            numbers,
+            needs_dense(e),
+            ranks.size > 1,
+        )
         notes = (*dataset.notes, *_notes_on_files(e, ranks, [*names.values()]), *notes_on_keys(e, dataset))
         holders = [
             duplicates.Site(names[agent], hosts[rank], table.by_agent[agent]["training"])
@@ -135,7 +144,7 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
         split = "one file per agent"
         if is_per_rank(table):
             split = "one share per rank"
-        table.loaded = Data(dataset, dataset.owner, split, shares)
+        table.loaded = Data(with_targets(dataset, e), dataset.owner, split, shares)
     data: Data = table.loaded
     return data
 

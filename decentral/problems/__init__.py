@@ -26,7 +26,8 @@ _REGISTRY = Registry("problem", "problem.name", {
     "task": "decentral.networks.task_problem:TaskProblem",
 }, Problem)  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
-_LINEAR = ("logistic", "nonconvex-logistic", "least-squares", "softmax")
+LINEAR = ("logistic", "nonconvex-logistic", "least-squares", "softmax")
+AUTO = "auto"
 PRECONDITION = "precondition"
 PRECONDITIONED = ("logistic", "least-squares", "softmax")
 """The problems that take this key."""
@@ -44,6 +45,8 @@ def load(name: str) -> Any:
 def resolved(table: dict[str, Any]) -> dict[str, Any]:
     """Return the [problem] table with its defaults filled in, except those that `first_keys` drops.
 
+    They are the defaults of benchmark data, which also replace "auto".
+
     Raises:
         ConfigError: If the problem or a key is unknown, or a value is invalid.
     """
@@ -52,6 +55,8 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
         values["name"] = "task"
     name = values.pop("name", "logistic")
     kind = load(name)
+    if name in LINEAR and values.get("l2") == AUTO:
+        del values["l2"]
     term = pop_nonsmooth(kind, values)
     preconditions = _pop_precondition(name, term, values)
     keys = keys_of(kind, values)
@@ -79,8 +84,10 @@ def _pop_precondition(name: str, term: nonsmooth.Nonsmooth | None, values: dict[
     if any(field.name == PRECONDITION for field in dataclasses.fields(kind.table or _table(kind))):
         return False
     value = values.pop(PRECONDITION, False)
+    if value == AUTO:
+        return False
     if not isinstance(value, bool):
-        raise ConfigError(f"problem.precondition = {value!r}: give true or false")
+        raise ConfigError(f'problem.precondition = {value!r}: give true, false or "auto"')
     if value and name not in PRECONDITIONED:
         raise ConfigError(
             f'problem.precondition works with the problems {", ".join(PRECONDITIONED)}, but the problem is "{name}": remove it'
@@ -90,9 +97,14 @@ def _pop_precondition(name: str, term: nonsmooth.Nonsmooth | None, values: dict[
     return value
 
 
-def is_preconditioned(table: Mapping[str, Any]) -> bool:
-    """Whether a resolved table [problem] asks for the change of `coordinates`."""
-    return table["name"] in PRECONDITIONED and bool(table.get(PRECONDITION))
+def can_precondition(table: Mapping[str, Any]) -> bool:
+    """Whether a resolved table [problem] allows the change of `coordinates`."""
+    return table["name"] in PRECONDITIONED and not table.keys() & nonsmooth.KEYS
+
+
+def preconditioning_of(table: Mapping[str, Any]) -> Any:
+    """Return whether a resolved table [problem] asks for the change of `coordinates`: True, False or "auto"."""
+    return table["name"] in PRECONDITIONED and table.get(PRECONDITION, False)
 
 
 def build(table: dict[str, Any], own: OwnData) -> Problem:
@@ -107,7 +119,7 @@ def build(table: dict[str, Any], own: OwnData) -> Problem:
     if own.has_free_intercept:
         if not can_free_intercept(kind):
             raise ConfigError(
-                f'data.intercept = "free" works with the problems {", ".join(_LINEAR)}, '
+                f'data.intercept = "free" works with the problems {", ".join(LINEAR)}, '
                 f'but the problem is "{table["name"]}": give true or false'
             )
         if term is not None:

@@ -291,6 +291,9 @@ class Problem(Protocol):
         """
         raise ProblemError(f'problem "{self.name}" does not implement outputs() and distill()')
 
+    def refuse_single_samples(self) -> None:
+        """Raise ProblemError if the gradients of single samples do not add up to that of the loss."""
+
     def refuse_table(self) -> None:
         """Raise ProblemError if the coefficients of all samples are too large to store."""
         return

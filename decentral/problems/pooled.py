@@ -28,6 +28,15 @@ def weights_of(problem: Any) -> Array | None:
     return weights
 
 
+def can_pool(problem: Any) -> bool:
+    """Whether a problem has what `Pooled` needs."""
+    try:
+        problem.merged()
+    except (AttributeError, TypeError):
+        return False
+    return True
+
+
 def objective(problem: Any) -> Any:
     """Return what evaluates the terms of F: the problem itself, or its `Pooled` view."""
     if getattr(problem, "mean_size", None) is None:

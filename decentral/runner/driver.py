@@ -39,7 +39,7 @@ from decentral.runner.judging.judge import Judge
 from decentral.runner.models.own_model import own_model
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.progress import Silent, Watch
-from decentral.runner.resuming import recovery, site_tables
+from decentral.runner.resuming import defaults_migration, recovery, site_tables
 from decentral.runner.resuming.checkpoint_choice import Choice, Request
 from decentral.runner.resuming.copies import Copies
 from decentral.runner.resuming.newest_copy import follow_newest
@@ -82,7 +82,7 @@ def run(
     Args:
         experiment: An `Experiment`, the path of a configuration file, or a dictionary of the keyword arguments of `configure`.
         force: Whether to run again although the folder holds a result.
-        resume: Whether to continue from the latest checkpoint.
+        resume: Whether to continue from the latest checkpoint, and to keep a result that another version has computed.
         watch: An object that receives progress and messages. Without it, warnings are issued as `RunWarning`.
         ranks: An mpi4py communicator whose ranks make the run, such as ``MPI.COMM_SELF`` or the result of ``Split``.
             Only they call this function. The run's messages use a duplicate, so they never meet the script's own.
@@ -114,9 +114,9 @@ def run(
     elif not isinstance(experiment, Experiment):
         experiment = load(experiment)
     termination.exit_unless_continued(experiment, resume, accept_changes)
-    return run_as_requested(
-        experiment, Request(force, resume or accept_changes, accept_changes), watch, ranks, try_remedies
-    )
+    resume = resume or accept_changes
+    request = Request(force, resume, accept_changes, may_keep_defaults=resume and not force)
+    return run_as_requested(experiment, request, watch, ranks, try_remedies)
 
 
 def run_as_requested(
@@ -140,6 +140,8 @@ def run_as_requested(
                 hashed = ranks.surviving(
                     partial(sites.agreed, experiment, ranks), experiment.transport.on_loss == "continue"
                 )
+            if request.may_keep_defaults:
+                hashed = defaults_migration.to_resume(hashed, ranks, request.accept_changes)
         termination.exit_for_other_samples(hashed, request.accept_changes)
         seconds = advice.allowed_seconds() if try_remedies else 0.0
         driver = Driver(hashed, ranks, watch or Silent(), request, seconds)

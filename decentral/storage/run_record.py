@@ -76,6 +76,7 @@ class ProblemFacts(JsonObject):
     f_star: float | None = None
     fixed_parts: str | None = optional(None)  # a digest of the tensors of a network that are not trained
     description: str = ""
+    settled: dict[str, Any] = optional({})  # the values of the keys whose defaults depend on the data, by dotted key
     target_shape: Sequence[int] = optional(())  # of one sample's target, unless that is a scalar
 
 
@@ -133,6 +134,7 @@ class Inputs(JsonObject):
     digests: dict[str, str] = {}  # of the user's code and of what it returns, by description
     model_sizes: list[int] | None = None
     files: dict[str, str] | None = None  # by path; None before 0.7.0
+    has_all_samples: bool = optional(False)  # whether the digests of a task cover every sample
 
 
 class AttemptEntry(JsonObject):

@@ -56,6 +56,7 @@ from decentral.runner.resuming.relabel import relabel
 from decentral.storage import formats
 from decentral.storage.folder import Lock, write_text
 from decentral.storage.records import read_run_record
+from decentral.study import stored_work
 from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
 MOST_RUNS = 100_000
@@ -202,6 +203,13 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     adds_seeds = "seed" in overridden or ("study.seeds" in overridden and isinstance(study.seeds, list))
     folder = first.folder.parent / first.name
     return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)
+
+
+def with_stored_defaults(study: Study) -> Study:
+    """Return the study with the defaults with which its stored runs began."""
+    experiments = stored_work.with_stored_defaults([run.experiment for run in study.runs], study.folder)
+    runs = [with_fields(run, experiment=e) for run, e in zip(study.runs, experiments, strict=True)]
+    return with_fields(study, runs=runs)
 
 
 def tuned_case(e: Experiment) -> dict[str, Any]:
@@ -453,7 +461,7 @@ def unsettled(runs: Sequence[Run]) -> Counter[str]:
     for run in runs:
         record = run.run_record
         if run.status != "failed" and record.other_version:
-            notes[f"was computed by {record.other_version}, and may differ now: remove its folder to run it again"] += 1
+            notes[f"was computed by {record.other_version}, and may differ now: without --resume, it runs again"] += 1
         if record.changes:
             notes["was continued with --accept-changes: remove its folder to run it again"] += 1
         if (run.folder / "unused").is_dir():

@@ -37,6 +37,7 @@ from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.preparation.prepare import setup
+from decentral.problems import AUTO, preconditioning_of
 from decentral.report.reading.runs import Run, cost_named, flat
 from decentral.report.reading.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.report.reading.tuned import COST_GOALS
@@ -92,6 +93,10 @@ class Turn:
         self.lock.release()
 
 
+def trials_folder(e: Experiment) -> Path:
+    return Path(e.out) / f"{e.name}-tune"
+
+
 class Tuning:
     """The trials of one method."""
 
@@ -105,7 +110,7 @@ class Tuning:
         if self.options and self.cost != "modelled":
             raise ConfigError(f'--network and --t-g do not affect the goal "{goal}": give --network and --for seconds')
         self.name = method.rpartition("/")[2].replace(".py:", "-").replace(":", "-")
-        self.folder = Path(e.out) / f"{e.name}-tune"
+        self.folder = trials_folder(e)
         table = e.table() | {"out": str(self.folder), "name": self.name}
         if goal not in COST_GOALS:
             metrics = list(dict.fromkeys([*e.record.metrics, goal]))
@@ -216,7 +221,10 @@ class Tuning:
                 self.key = f"{self.name}-{crc32(json.dumps(identity).encode()):08x}"
                 self.study = self.optuna.create_study(storage=storage, study_name=self.key, load_if_exists=True)
             if "start" not in self.study.user_attrs:
-                start = self._start(prepared_on_cpu(self.base))
+                prepared = prepared_on_cpu(self.base)
+                start = self._start(prepared)
+                if preconditioning_of(self.base.problem) == AUTO:  # A trial's step size would switch it off.
+                    start["precondition"] = prepared.coordinates is not None
                 self.study.set_user_attr("start", formats.stamp("tuning journal") | start)
             formats.check("tuning journal", self.study.user_attrs["start"], self.folder / "journal.log")
         except OSError as error:
@@ -228,7 +236,10 @@ class Tuning:
             algorithm.pop("label", None)
         elif self.base.label is not None:
             algorithm["label"] = self.base.label
-        self.base = derived(parse(self.base.table() | {"algorithm": algorithm}), self.base)
+        table = self.base.table() | {"algorithm": algorithm}
+        if "precondition" in self.study.user_attrs["start"]:
+            table["problem"]["precondition"] = self.study.user_attrs["start"]["precondition"]
+        self.base = derived(parse(table), self.base)
 
     def _repair_journal(self, turn: Turn) -> None:
         """Remove an incomplete last line that a killed process left in the journal."""

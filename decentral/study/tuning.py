@@ -28,10 +28,11 @@ from decentral.report.reading.runs import TUNED, Run, cost_in_words, is_of_task
 from decentral.report.reading.targets import direction_notes
 from decentral.report.reading.tuned import COST_GOALS
 from decentral.storage.folder import write_text
+from decentral.study import stored_work
 from decentral.study.complete_runs import CompleteRuns
 from decentral.study.grid import MOST_RUNS, TUNED_KEYS, tuned_case
-from decentral.study.trials import DIVERGED, VALIDATION_RUNS, Prices, Trial, Tuning, is_running, ran
-from decentral.study.workers import take_turn, warn_of_reuse, worker
+from decentral.study.trials import DIVERGED, VALIDATION_RUNS, Prices, Trial, Tuning, is_running, ran, trials_folder
+from decentral.study.workers import take_turn, worker
 
 log = logs.Logger(__name__)
 
@@ -44,6 +45,7 @@ class Search(Struct, frozen=True):
     vary: Sequence[str] = ()
     samples_per_round: int = 0
     prices: Prices = (None, None)
+    resume: bool = False
 
 
 class Progress(Protocol):
@@ -68,6 +70,7 @@ def tune(
     samples_per_round: int = 0,
     network: str | None = None,
     t_g: float | None = None,
+    resume: bool = False,
 ) -> list[Tuning]:
     """Run the unfinished trials of each method, to find the step sizes that are best for the goal.
 
@@ -87,6 +90,7 @@ def tune(
         printer: Receives progress and messages. Without one, warnings are issued as `RunWarning`.
         samples_per_round: If not 0, each trial's batch size is set so that a round uses this many samples.
         network: The network of the goal "seconds", by default the configured one. It and `t_g` are given as in `results`.
+        resume: Whether to keep the trials of another version, and those whose samples cannot be compared.
 
     Returns:
         One `Tuning` per method. Its attribute `tuned` is the best configuration.
@@ -103,7 +107,8 @@ def tune(
     """
     names = dict.fromkeys(methods or [experiment.algorithm["name"]])
     cases = [(experiment, name) for name in names]
-    tunings, workers = prepare(cases, Search(trials, goal, vary, samples_per_round, (network, t_g)), workers, join)
+    search = Search(trials, goal, vary, samples_per_round, (network, t_g), resume)
+    tunings, workers = prepare(cases, search, workers, join)
     for tuning in tunings:
         tuning.open()
     run_trials(tunings, workers, join, printer)
@@ -131,8 +136,14 @@ def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, j
             raise ConfigError(f"{name} = {given}: give an integer, at least {least}")
     workers = workers or _default_workers(_tuning(*cases[0], trials, goal, True, search.prices))
     alone = workers == 1 and not join and launched() <= 1
+    if search.resume:
+        cases = [(stored_work.with_stored_defaults([case], trials_folder(case))[0], method) for case, method in cases]
     tunings = [_tuning(case, method, trials, goal, alone, search.prices) for case, method in cases]
     _set_search_space(tunings, search.vary, samples)
+    if not search.resume:
+        with logs.listening(logs.current_listener() or logs.to_warnings):
+            for tuning in {tuning.folder: tuning for tuning in tunings}.values():
+                stored_work.set_aside_trials(tuning.base, tuning.folder, is_helper=join)
     return tunings, workers
 
 
@@ -150,9 +161,6 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
         if tuning.other_version and not join:
             with logs.listening(listener):
                 log.warning(tuning.other_version)
-    if experiment.kind.reuse_warning and not join and any(tuning.done() for tuning in tunings):
-        with logs.listening(listener):
-            warn_of_reuse(experiment, tunings[0].folder)
     failed_before = [(tuning, n) for tuning in tunings for n in tuning.failures]
     processes = min(workers, trials * len(tunings))
     helpers = [worker(_work, tunings, trials, True, None, place=(w, workers)) for w in range(1, processes)]

@@ -17,6 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from msgspec.structs import replace
 from threadpoolctl import threadpool_limits
 
 from decentral import logs, runner
+from decentral._version import __version__
 from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
 from decentral.kernels import devices
@@ -35,7 +37,7 @@ from decentral.preparation import inputs
 from decentral.runner.driver import run_as_requested
 from decentral.runner.resuming.changed_inputs import family
 from decentral.runner.resuming.checkpoint_choice import Request
-from decentral.runner.resuming.resume import done, set_aside_if_changed
+from decentral.runner.resuming.resume import done, set_aside_if_outdated
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
 from decentral.storage.formats import FORMATS
@@ -55,7 +57,11 @@ QUICK = 60.0
 
 
 def work_off(
-    runs: Sequence[Experiment], workers: int, part: tuple[int, int], told: Callable[[Counter[str], int], None]
+    runs: Sequence[Experiment],
+    workers: int,
+    part: tuple[int, int],
+    told: Callable[[Counter[str], int], None],
+    resume: bool = False,
 ) -> tuple[int, Counter[str]]:
     """Execute the unfinished runs, and wait until all have ended, including those that other processes execute.
 
@@ -66,14 +72,15 @@ def work_off(
         workers: The number of processes to start.
         part: (k, n) if this is call k, counted from 0, of n calls that share the runs. Each starts at another run.
         told: Called periodically with the counts of ended runs by status, and the total number of runs.
+        resume: Whether to keep the work of other versions, and results whose samples cannot be compared.
 
     Returns:
         The signal that stopped the work, or 0, and the final counts by status.
     """
     with logs.listening(mute=part[0] > 0):
-        _set_aside_changed(runs)
+        _set_aside_outdated(runs, resume)
     begun = now()
-    relatives = _relatives(runs)
+    relatives = _relatives(runs, resume)
     workers = min(workers, len(runs))
     current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
     stopped: list[int] = []
@@ -126,17 +133,17 @@ def work_off(
             signal.signal(number, handler)
 
 
-def warn_of_reuse(e: Experiment, folder: Path) -> None:
-    log.warning(f"for each result in {folder}, {e.kind.reuse_warning}. If others changed, remove that folder")
-
-
-def _set_aside_changed(runs: Sequence[Experiment]) -> None:
-    """Set aside the stored runs whose inputs have changed. A child does it, because a user's code may not survive a fork."""
-    if stored := [e for e in runs if inputs.references(e) and done(e)]:
+def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
+    """Set aside the stored runs that must be repeated. A child does it, because a user's code may not survive a fork."""
+    stored = [e for e in runs if (inputs.references(e) and done(e)) or _is_of_other_version(e.folder)]
+    if stored:
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
-            list(child.map(set_aside_if_changed, stored))
-    if reused := [e for e in stored if e.kind.reuse_warning and done(e)]:
-        warn_of_reuse(reused[0], reused[0].folder.parent)
+            list(child.map(partial(set_aside_if_outdated, resume=resume), stored))
+
+
+def _is_of_other_version(folder: Path) -> bool:
+    record = read_run_record(folder)
+    return bool(record and record.other_version)
 
 
 def _death(status: int) -> str:
@@ -171,6 +178,7 @@ def fail(e: Experiment, why: str, refused: bool = False) -> None:
         lock.take()
         write_text(e.folder / "config.toml", tomli_w.dumps(e.table()))
         identity = RunRecord(format=FORMATS["run folder"], name=e.name, label=e.method()[0].label, start=now())
+        identity.versions = {"decentral": __version__}
         record = RunRecord.of(identity.content | read_run_record(e.folder).content)
         record.status = "failed"
         record.why = why
@@ -205,13 +213,15 @@ def continued(e: Experiment, try_remedies: bool = True, relatives: Sequence[Path
     return run_as_requested(e, Request(resume=True, relatives=[]), runner.Silent(), Ranks(), try_remedies)
 
 
-def _relatives(runs: Sequence[Experiment]) -> list[list[Path]]:
+def _relatives(runs: Sequence[Experiment], resume: bool) -> list[list[Path]]:
     """Return for each run the other folders, stored or planned, whose checkpoints it may be able to continue."""
     examples = {(e.out, e.name, e.algorithm["name"]): e for e in runs}  # A run has the roles of its method.
     planned = {e.folder: e.settings for e in runs}
     families: defaultdict[tuple[str, str], list[Path]] = defaultdict(list)
     for out in {e.out for e in runs}:
         stored = {path.parent for path in Path(out).glob("*/checkpoint")} - planned.keys()
+        if not resume:
+            stored = {folder for folder in stored if not _is_of_other_version(folder)}
         for folder, settings in (planned | {folder: read_settings(folder) for folder in stored}).items():
             if e := examples.get((str(folder.parent), settings.get("name", ""), settings.get("algorithm.name"))):
                 families[e.name, family(e, settings)].append(folder)

@@ -8,11 +8,13 @@ import numpy as np
 import pytest
 
 import decentral
+from decentral.experiment.own_data import with_former_defaults
 from decentral.runner.running import attempt
 from tests.compat.archives import unpacked
 from tests.compat.stored_examples import StopAfter, Stopped
 from tests.support.checkpoints import latest
 from tests.support.mpirun import MPIRUN, mpirun
+from tests.support.released_runs import stored_folder
 from tests.support.watching import Watch
 
 pytestmark = pytest.mark.core
@@ -41,7 +43,7 @@ def test_a_checkpoint_resumes_with_its_rows(name: str) -> None:
 
 def test_the_checkpoint_suffices_without_the_record() -> None:
     experiment = decentral.load("agent-column.toml")
-    (experiment.folder / "run.json").unlink()
+    (stored_folder("results", "agent-column") / "run.json").unlink()
     assert_ends_as_uninterrupted(decentral.run(experiment, resume=True, watch=Watch()).x, "agent-column")
 
 
@@ -52,7 +54,7 @@ def test_the_rows_stay_after_a_second_stop(name: str, monkeypatch: pytest.Monkey
     experiment = decentral.load(f"{name}.toml", ["record.checkpoint=10"])
     with pytest.raises(Stopped):
         decentral.run(experiment, resume=True, watch=StopAfter(31))
-    assert latest(experiment).round == 30
+    assert latest(with_former_defaults(experiment)).round == 30
     assert_ends_as_uninterrupted(decentral.run(experiment, resume=True, watch=Watch()).x, name)
 
 
@@ -77,5 +79,5 @@ def test_a_new_run_in_the_same_process_assigns_rows_by_the_column() -> None:
 def test_a_checkpoint_resumes_with_its_rows_on_two_ranks() -> None:
     status, _, err = mpirun(2, "-m", "decentral", "run", "agent-column.toml", "--resume")
     assert status == 0, err
-    with np.load(decentral.load("agent-column.toml").folder / "final.npz") as final:
+    with np.load(stored_folder("results", "agent-column") / "final.npz") as final:
         assert_ends_as_uninterrupted(final["x"], "agent-column")

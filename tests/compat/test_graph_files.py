@@ -45,7 +45,7 @@ def test_a_run_resumes_is_returned_and_is_extended(name, capsys):
     assert main(["run", f"{name}.toml", "--resume"]) == 0
     assert "keeps the graph with which it began" in capsys.readouterr().err
     assert_ends_as_expected(name)
-    finished = decentral.run(f"{name}.toml", watch=Watch())
+    finished = decentral.run(f"{name}.toml", resume=True, watch=Watch())
     assert finished.again
     extended = decentral.run(decentral.load(f"{name}.toml", ["rounds=80"]), resume=True, watch=Watch())
     assert extended.record["graph"] == finished.record["graph"]

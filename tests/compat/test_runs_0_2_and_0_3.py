@@ -12,6 +12,7 @@ from decentral.cli import main
 from decentral.study import grid
 from tests.compat.archives import unpacked
 from tests.support.folders import contents
+from tests.support.released_runs import stored_folder
 from tests.support.watching import Watch
 
 EXAMPLES = {release: unpacked(release) / "runs" for release in ("0.2.0", "0.3.0")}
@@ -31,7 +32,7 @@ def examples(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.core
 def test_a_finished_run_is_returned_and_predicts_from_text_columns(release: str) -> None:
-    outcome = decentral.run("finished.toml", watch=Watch())
+    outcome = decentral.run("finished.toml", resume=True, watch=Watch())
     assert outcome.again
     assert outcome.x.tolist() == EXPECTED[release]["finished"]
     assert decentral.predict(outcome.folder, EXPECTED[release]["rows"]).tolist() == EXPECTED[release]["predicted"]
@@ -50,7 +51,7 @@ def test_a_checkpoint_resumes(release: str, name: str) -> None:
     if name.startswith("network-"):
         pytest.importorskip("torch", reason="PyTorch is not installed")
     experiment = decentral.load(f"{name}.toml")
-    stored = json.loads((experiment.folder / "run.json").read_text())
+    stored = json.loads((stored_folder("results", name) / "run.json").read_text())
     watch = Watch()
     outcome = decentral.run(experiment, resume=True, watch=watch)
     assert watch.first == 20
@@ -61,9 +62,9 @@ def test_a_checkpoint_resumes(release: str, name: str) -> None:
 
 
 def test_a_study_continues_and_is_compared(release: str, capsys: pytest.CaptureFixture[str]) -> None:
-    stopped, finished = (run.experiment.folder for run in grid.load("study.toml").runs)
+    stopped, finished = (run.experiment.folder for run in grid.with_stored_defaults(grid.load("study.toml")).runs)
     before = contents(finished)
-    assert main(["study", "study.toml"]) == 0
+    assert main(["study", "study.toml", "--resume"]) == 0
     assert contents(finished) == before
     with np.load(stopped / "final.npz") as final:
         np.testing.assert_allclose(final["x"], EXPECTED[release]["study"], rtol=1e-9, atol=1e-12)
@@ -74,13 +75,13 @@ def test_a_study_continues_and_is_compared(release: str, capsys: pytest.CaptureF
 
 @pytest.mark.usefixtures("blank_figures")
 def test_a_report_is_drawn() -> None:
-    folder = decentral.load("finished.toml").folder
+    folder = stored_folder("results", "finished")
     assert main(["report", str(folder)]) == 0
     assert "NIDS" in (folder / "report.html").read_text()
 
 
 def test_a_tuning_continues(release: str) -> None:
-    (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1)
+    (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1, resume=True)
     costs = [trial["cost"] for trial in tuning.done().values()]
     assert costs[:2] == EXPECTED[release]["trials"]
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 3

@@ -8,6 +8,7 @@ import pytest
 
 import decentral
 from tests.compat.archives import unpacked
+from tests.support.released_runs import stored_folder
 from tests.support.watching import Watch
 
 EXAMPLES = unpacked("0.4.0") / "runs"
@@ -23,9 +24,9 @@ def config(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
 def test_a_finished_run_is_returned_and_extended(config: str) -> None:
     experiment = decentral.load(config, ["out=straight"])
-    with np.load(experiment.folder / "final.npz") as final:
+    with np.load(stored_folder("straight", Path(config).stem) / "final.npz") as final:
         stored = final["x"]
-    outcome = decentral.run(experiment)
+    outcome = decentral.run(experiment, resume=True)
     assert outcome.again
     np.testing.assert_array_equal(outcome.x, stored)
     watch = Watch()
@@ -34,7 +35,7 @@ def test_a_finished_run_is_returned_and_extended(config: str) -> None:
 
 
 def test_a_stopped_run_ends_with_the_models_and_statistics_of_the_release(config: str) -> None:
-    finished = decentral.load(config, ["out=straight"]).folder
+    finished = stored_folder("straight", Path(config).stem)
     watch = Watch()
     outcome = decentral.run(config, resume=True, watch=watch)
     assert watch.first == 4

@@ -29,14 +29,14 @@ def examples(tmp_path, monkeypatch):
 def test_a_run_keeps_its_folder(name):
     for out in ("results", "straight"):
         folder = stored_folder(out, name)
-        assert decentral.load(f"{name}.toml", [f"out={out}"]).folder == folder
+        assert decentral.load(f"{name}.toml", [f"out={out}", "defaults=0.16.0"]).folder == folder
         assert decentral.load(folder / "config.toml").folder == folder
 
 
 @pytest.mark.parametrize("name", RUNS)
 def test_a_finished_run_is_returned_and_extended(name):
     stored = read_final(stored_folder("straight", name))
-    outcome = decentral.run(decentral.load(f"{name}.toml", ["out=straight"]))
+    outcome = decentral.run(decentral.load(f"{name}.toml", ["out=straight"]), resume=True)
     assert outcome.again
     np.testing.assert_array_equal(outcome.x, stored["x"])
     watch = FirstRound()

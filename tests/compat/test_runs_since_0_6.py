@@ -6,6 +6,7 @@ Each of `NAMES` is stored twice: stopped in "results", and finished in "straight
 import json
 import runpy
 import shutil
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -101,7 +102,7 @@ def test_a_finished_run_keeps_its_folder_and_is_returned_and_extended(release, n
     folder = stored_folder("straight", name)
     stored = stored_record(folder)
     assert decentral.load(folder / "config.toml").folder == folder
-    outcome = decentral.run(decentral.load(f"{name}.toml", ["out=straight"]))
+    outcome = decentral.run(decentral.load(f"{name}.toml", ["out=straight"]), resume=True)
     assert outcome.again and outcome.folder == folder
     np.testing.assert_array_equal(outcome.x, read_final(folder)["x"])
     assert_whole(outcome.record, stored)
@@ -146,7 +147,7 @@ def test_each_entry_of_each_run_json_is_read():
 def test_a_run_with_another_ending_is_returned_whole(name, entry):
     stored = stored_record(stored_folder("results", name))
     assert stored[entry]
-    outcome = decentral.run(f"{name}.toml")
+    outcome = decentral.run(f"{name}.toml", resume=True)
     assert outcome.again
     assert_whole(outcome.record, stored)
 
@@ -176,7 +177,7 @@ def test_a_stopped_run_has_the_rows_of_the_release_and_meets_its_target_between_
 @OF_0_12
 def test_a_run_whose_agents_did_not_learn_still_says_so(command):
     stored = stored_record(stored_folder("results", "unlearned"))
-    outcome = decentral.run("unlearned.toml")
+    outcome = decentral.run("unlearned.toml", resume=True)
     assert outcome.again and outcome.record["agents_losses"] == stored["agents_losses"]
     assert "did not learn" in command("compare", str(outcome.folder)).out
 
@@ -196,20 +197,20 @@ def test_a_finished_run_exports_the_weights_that_the_release_exported(release, n
 
 @pytest.mark.slow
 def test_a_run_that_stopped_early_is_returned_with_its_best_model():
-    outcome = decentral.run("patience.toml")
+    outcome = decentral.run("patience.toml", resume=True)
     assert outcome.again and "stopped early" in outcome.why
     assert (outcome.rounds, outcome.record["best"]["round"]) == (20, 16)
 
 
 def test_a_run_with_accepted_changes_still_says_so():
     with pytest.warns(RunWarning, match="the code of problem.task changed at round 4"):
-        assert decentral.run("repaired.toml").again
+        assert decentral.run("repaired.toml", resume=True).again
 
 
 @pytest.mark.slow
 def test_the_study_continues_and_all_runs_are_compared(release, command):
     stopped = grid.load("study.toml").runs[0].experiment.folder
-    assert command("study", "study.toml").status == 0
+    assert command("study", "study.toml", "--resume").status == 0
     np.testing.assert_allclose(read_final(stopped)["x"], EXPECTED[release]["study"], rtol=1e-9, atol=1e-12)
     assert command("compare", "results/study", "--csv").out.count(",finished,") == 2
     assert command("compare", "straight", "--csv").out.count(",finished,") == len(NAMES[release])
@@ -218,7 +219,7 @@ def test_the_study_continues_and_all_runs_are_compared(release, command):
 @pytest.mark.slow
 def test_the_tuning_continues(release):
     journal = Path("results/tuned-tune/journal.log").read_text()
-    (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1)
+    (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", resume=True, workers=1)
     assert [trial["cost"] for trial in tuning.done().values()][:2] == EXPECTED[release]["trials"]
     assert tuning.key in journal  # A new series would find the same costs in the stored run folders.
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 3
@@ -229,7 +230,7 @@ def test_a_tuned_study_is_returned_without_a_new_run(release):
     expected = EXPECTED[release]["tuned_study"]
     trials = run_folders("results/graphs-tune")
     winners = run_folders(expected["folder"])
-    frame = decentral.run_study("graphs.toml", trials=2, goal="grad_norm_sq", workers=1, quiet=True)
+    frame = decentral.run_study("graphs.toml", trials=2, goal="grad_norm_sq", resume=True, workers=1, quiet=True)
     assert frame.attrs["folder"] == expected["folder"]
     assert frame["folder"].tolist() == expected["runs"]
     assert run_folders("results/graphs-tune") == trials
@@ -241,7 +242,7 @@ def test_a_tuned_study_is_returned_without_a_new_run(release):
 def test_a_tuned_study_takes_its_trials_from_the_journal_and_continues(command):
     for folder in run_folders("results/graphs-tune"):
         shutil.rmtree(folder)
-    result = command("tune", "graphs.toml", "--trials", "3", "--for", "grad_norm_sq", "--workers", "1")
+    result = command("tune", "graphs.toml", "--trials", "3", "--for", "grad_norm_sq", "--workers", "1", "--resume")
     assert result.status == 0, result.err
     assert len(run_folders("results/graphs-tune")) == 2  # the third trial on each graph
 
@@ -254,8 +255,9 @@ def test_a_tuned_study_is_compared_under_the_labels_of_its_graphs(release, comma
 
 
 @OF_0_7
-def test_a_study_of_a_graph_object_is_returned_without_a_new_run():
+def test_a_study_of_a_graph_object_is_returned_without_a_new_run(monkeypatch):
     stored = run_folders("results/sweep")
+    monkeypatch.setattr(decentral, "run_study", partial(decentral.run_study, resume=True), raising=False)
     frame = runpy.run_path("sweep.py")["frame"]
     assert [Path(folder) for folder in frame["folder"]] == list(stored)
     assert run_folders("results/sweep") == stored

@@ -21,6 +21,7 @@ from decentral.storage import checkpoint
 from decentral.study import grid as study
 from tests.compat.archives import unpacked
 from tests.support.folders import contents
+from tests.support.released_runs import stored_folder
 from tests.support.watching import Watch
 
 HERE = Path(__file__).parent
@@ -50,7 +51,7 @@ def edit_json(path, **entries):
 @pytest.mark.core
 def test_a_finished_run_is_returned_with_its_version_and_predicts():
     with pytest.warns(RunWarning, match="this result was computed by decentral 0.1.0"):
-        outcome = decentral.run("finished.toml")
+        outcome = decentral.run("finished.toml", resume=True)
     assert (
         outcome.again
         and outcome.x.tolist() == EXPECTED["finished"]
@@ -83,7 +84,7 @@ def test_a_finished_run_is_extended():
 def test_a_study_continues_and_is_compared(capsys):
     first, *others = (run.experiment.folder for run in study.load("study.toml").runs)
     before = [contents(folder) for folder in others]
-    assert main(["study", "study.toml"]) == 0
+    assert main(["study", "study.toml", "--resume"]) == 0
     assert f"4 x was computed by {OLD}" in capsys.readouterr().out
     assert [contents(folder) for folder in others] == before
     np.testing.assert_allclose(np.load(first / "final.npz")["x"], EXPECTED["study"], rtol=1e-9, atol=1e-12)
@@ -101,7 +102,7 @@ def test_a_report_is_drawn():
 @pytest.mark.core
 def test_a_tuning_continues():
     with pytest.warns(RunWarning, match="the trials of nids were begun by decentral 0.1.0"):
-        (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=4, goal="grad_norm_sq", workers=1)
+        (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=4, goal="grad_norm_sq", workers=1, resume=True)
     assert [trial["cost"] for trial in tuning.done().values()][:3] == EXPECTED["trials"]
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 4
 
@@ -164,7 +165,7 @@ def test_a_new_key_of_a_table_counts_only_if_it_is_used(monkeypatch):
 
 @pytest.mark.core
 def test_facts_of_a_checkpoint_may_be_missing_or_unknown():
-    (path,) = checkpoint.checkpoints(decentral.load("stopped.toml").folder)
+    (path,) = checkpoint.checkpoints(stored_folder("results", "stopped"))
     edit_facts(
         path,
         lambda facts: (
@@ -205,7 +206,7 @@ def test_a_checkpoint_that_cannot_be_used_is_never_deleted(why, capsys):
     (path,) = checkpoint.checkpoints(e.folder)
     DAMAGE[why](path)
     before = path.read_bytes()
-    assert main(["study", "study.toml"]) == 1
+    assert main(["study", "study.toml", "--resume"]) == 1
     out = capsys.readouterr().out
     assert why in out and "away" in out and path.read_bytes() == before
     assert runner.run(e, force=True, watch=(watch := Watch())).status == "finished"
@@ -216,7 +217,7 @@ def test_a_checkpoint_that_cannot_be_used_is_never_deleted(why, capsys):
 
 @pytest.mark.core
 def test_a_damaged_checkpoint_outlives_a_resume_from_an_older_one():
-    folder = decentral.load("stopped.toml").folder
+    folder = stored_folder("results", "stopped")
     (folder / "checkpoint" / "round-30.npz").write_bytes(b"damaged")
     decentral.run("stopped.toml", resume=True, watch=Watch())
     assert (folder / "unused" / "1" / "round-30.npz").read_bytes() == b"damaged"
@@ -225,14 +226,19 @@ def test_a_damaged_checkpoint_outlives_a_resume_from_an_older_one():
 @pytest.mark.core
 def test_a_study_says_that_it_has_passed_over_a_checkpoint(capsys):
     (study.load("study.toml").runs[0].experiment.folder / "checkpoint" / "round-30.npz").write_bytes(b"damaged")
-    assert main(["study", "study.toml"]) == 0
+    assert main(["study", "study.toml", "--resume"]) == 0
     assert "1 x has unused checkpoints" in capsys.readouterr().out
 
 
 @pytest.mark.core
 @pytest.mark.parametrize(
     "command",
-    ["run finished.toml", "run finished.toml --force", "compare results/finished-05b7cdad", "study study.toml"],
+    [
+        "run finished.toml --resume",
+        "run finished.toml --force --set defaults=0.16.0",
+        "compare results/finished-05b7cdad",
+        "study study.toml",
+    ],
 )
 def test_a_run_folder_of_a_newer_format_is_left_alone(command, capsys):
     for record in Path("results").rglob("run.json"):
@@ -258,7 +264,7 @@ def test_a_journal_of_a_newer_format_is_refused():
     journal = Path("results/tuned-tune/journal.log")
     journal.write_text(journal.read_text().replace('"start":{', '"start":{"format":99,'))
     with pytest.raises(FormatError, match="is a tuning journal of format 99"):
-        decentral.tune(decentral.load("tuned.toml"), trials=4, goal="grad_norm_sq", workers=1)
+        decentral.tune(decentral.load("tuned.toml"), trials=4, goal="grad_norm_sq", workers=1, resume=True)
 
 
 # --- versions ---

@@ -22,7 +22,9 @@ def folder(tmp_path, monkeypatch):
 
 
 def dataset(data):
-    experiment = decentral.configure(data=data, graph="complete:1", algorithm="nids", problem="least-squares")
+    experiment = decentral.configure(
+        data=data, graph="complete:1", algorithm="nids", problem="least-squares", intercept=False
+    )
     return decentral.setup(experiment, optimum=False).data.dataset
 
 

@@ -107,7 +107,7 @@ def test_the_other_rows_give_the_model():
     y = np.ma.masked_equal(np.where(np.arange(12) == 4, -999, Y), -999)
     keep = ~np.ma.getmaskarray(y)
     outcome = decentral.run(KEYS | {"data": (X[keep], y[keep]), "l2": 0.0, "rounds": 1500})
-    np.testing.assert_allclose(outcome.x.mean(axis=0), [1, 2, 3], atol=1e-3)
+    np.testing.assert_allclose(outcome.x.mean(axis=0), [1, 2, 3, 0], atol=1e-3)
 
 
 @pytest.mark.parametrize("y", [with_gap(Y, "Float64"), [*Y[:4], None, *Y[5:]]])

@@ -31,7 +31,7 @@ def in_one_file(*rows, header="x,label"):
 
 
 def dataset(data):
-    return decentral.setup(decentral.configure(data=data, **KEYS), optimum=False).data.dataset
+    return decentral.setup(decentral.configure(data=data, intercept=False, **KEYS), optimum=False).data.dataset
 
 
 @pytest.mark.parametrize("write", [at_sites, in_one_file])
@@ -75,25 +75,17 @@ def test_a_gap_in_new_rows_is_refused_with_its_column():
         decentral.predict(outcome, [[np.nan, "a"]])
 
 
-def is_warned(data, **keys):
-    return "data.regression" in str(decentral.run(KEYS | keys | {"data": data}).record["warnings"])
-
-
 @pytest.mark.parametrize("write", [at_sites, in_one_file])
-def test_least_squares_warns_of_two_numbers_that_become_signs(write):
+def test_least_squares_fits_signs_only_for_text_and_named_classes(write):
     data = write("1,100", "2,250", "3,100")
-    assert is_warned(data)
-    assert dataset(data | {"regression": True}).y.tolist() == [100, 250, 100]
-    assert not is_warned(data | {"regression": True})
-    assert not is_warned(data | {"classes": [250, 100]})
-    assert not is_warned(data, problem="logistic")
-    assert not is_warned(write("1,-1", "2,1", "3,1"))
-    assert not is_warned(write("1,no", "2,yes", "3,no"))
+    assert dataset(data).y.tolist() == [100, 250, 100]
+    assert dataset(data | {"classes": [250, 100]}).y.tolist() == [1, -1, 1]
+    assert dataset(write("1,no", "2,yes", "3,no")).y.tolist() == [-1, 1, -1]
 
 
 @pytest.mark.parametrize("name", ["synthetic", "breast-cancer"])
-def test_built_in_classes_get_no_such_warning(name):
-    assert not is_warned(name)
+def test_built_in_classes_stay_signs(name):
+    assert set(dataset(name).y) == {-1, 1}
 
 
 @pytest.mark.parametrize("graph", ["ring:3", {"topology": "ring:3"}])

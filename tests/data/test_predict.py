@@ -48,7 +48,7 @@ def test_rows_are_scaled_as_those_of_the_data(tmp_path: Path, name: str, classes
         assert np.mean(found != y) == pytest.approx(outcome.row["error_rate"], abs=1e-9)
         assert set(found) <= set(y)
     else:
-        ridge = 0.005 * np.square(outcome.x.mean(axis=0)).sum()
+        ridge = 0.005 * np.square(outcome.x.mean(axis=0)[:-1]).sum()
         assert np.square(found - y).mean() / 2 + ridge == pytest.approx(outcome.row["loss"], rel=1e-9)
 
 

@@ -51,7 +51,7 @@ def test_the_optimum_is_that_of_scikit_learn(problem, stored, estimator, precond
 
 
 def test_agents_that_count_equally_have_their_own_mean_weight():
-    model = solved({"X": X, "y": SCORES, "agent": AGENTS, "sample_weight": WEIGHTS, "intercept": "free"})
+    model = solved({"X": X, "y": SCORES, "agent": AGENTS, "sample_weight": WEIGHTS, "weighting": "equal"})
     shares = WEIGHTS / np.bincount(AGENTS, WEIGHTS)[AGENTS]
     np.testing.assert_allclose(model.coef, optimum("least-squares", shares), atol=1e-6)
 
@@ -97,7 +97,7 @@ def test_the_weights_of_a_file_need_the_key():
         (-WEIGHTS, {}, "at least 0"),
         (WEIGHTS * np.nan, {}, "finite"),
         (0 * WEIGHTS, {}, "add up to 0"),
-        (WEIGHTS * (AGENTS > 0), {}, "0 in all rows of agent 0"),
+        (WEIGHTS * (AGENTS > 0), {"weighting": "equal"}, "0 in all rows of agent 0"),
         ("cout", {}, "names no column"),
         (2.0, {}, "give the name of a column"),
         (WEIGHTS, {"device": "cuda"}, "on the CPU only"),

@@ -28,7 +28,15 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def configured(path: str = "site{agent}.csv", top: dict[str, Any] | None = None, **data: Any) -> Any:
-    return parse({"rounds": 5, "graph": "ring:3", "algorithm": METHOD, "data": {"path": path, **data}, **(top or {})})
+    return parse(
+        {
+            "rounds": 5,
+            "graph": "ring:3",
+            "algorithm": METHOD,
+            "data": {"path": path, "intercept": False, **data},
+            **(top or {}),
+        }
+    )
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from decentral import data
 from decentral.cli.preview import preview
 from decentral.data import frames, lazy, libsvm, npz, scratch, sparse, spool
 from decentral.experiment.assembly import Data
+from decentral.experiment.own_data import with_former_defaults
 from decentral.random import Key
 
 SOURCES = {
@@ -87,7 +88,7 @@ def test_memory_grows_with_the_share(source):
     for rows in (30, 210, 630):  # The first pass imports modules. The layout of a table is inferred from 200 rows.
         write(rows, 100)
         count = {"samples": 6 * rows} if source == "synthetic" else {}
-        e = experiment(SOURCES[source] | {"scale": "maxabs"} | count)
+        e = with_former_defaults(experiment(SOURCES[source] | {"scale": "maxabs"} | count))
         tracemalloc.start()
         loaded = Data.load(e, 4)
         loaded.problem(e, np.arange(4), in_file=True)
@@ -167,6 +168,6 @@ def test_long_rows_of_normal_numbers_follow_the_formula():
 def test_show_counts_the_largest_share_and_names_the_shared_file():
     X = np.random.default_rng(0).normal(size=(1000, 250))
     np.savez_compressed("uneven.npz", X=X, y=np.arange(1000) % 3, agent=np.repeat([0, 1], [250, 750]))
-    text = preview(experiment({"path": "uneven.npz", "test": 0}), 2)
+    text = preview(experiment({"path": "uneven.npz", "test": 0, "intercept": False}), 2)
     assert float(re.search(r"data ([\d.]+) MB", text)[1]) == pytest.approx(1.5, abs=0.02)
     assert "not counting about 2 MB" in text

@@ -223,9 +223,8 @@ def test_an_agent_column_replaces_the_split(tmp_path: Path) -> None:
 
 def test_configurations_as_editors_save_them(tmp_path: Path) -> None:
     path, text = tmp_path / "run.toml", 'algorithm = "nids"\r\nrounds = 7\r\n'
-    for encoding in ("utf-8-sig", "utf-16", "utf-32"):
-        path.write_bytes(text.encode(encoding))
-        assert experiment.load(path).rounds == 7
+    path.write_bytes(text.encode("utf-8-sig"))
+    assert experiment.load(path).rounds == 7
     for line, remedy in {
         "name = “x”": "straight quotes",
         'out = "C:\\Users\\me"': "write / in paths",

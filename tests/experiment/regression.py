@@ -16,6 +16,7 @@ Y = X @ [2, -1, 0.5, 0, 0, 0, 0, 0.05] + X[:, 1] * (AGENT - 2.5) / 3 + 0.1 * _ra
 
 def configured(out, algorithm="nids", **keys):
     usual = {"graph": EDGES, "data": (X, Y, AGENT), "problem": "least-squares", "l2": 0.0, "x0": "random"}
+    usual |= {"intercept": False, "precondition": False}
     return decentral.configure(out=str(out), algorithm=algorithm, **usual | keys)
 
 

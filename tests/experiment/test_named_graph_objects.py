@@ -116,7 +116,7 @@ def test_a_stopped_run_keeps_a_graph_whose_file_is_now_refused(text, encoding, s
     read_file = decentral.experiment.graphs.topologies.from_file.read
     with monkeypatch.context() as patch:
         patch.setattr("topologies.from_file.read", lambda path: read_file(path, **settled))
-        patch.setattr("decentral.preparation.prepare.cache_for", lambda e, ranks: decentral.preparation.cache.Cache())
+        patch.setattr("decentral.preparation.prepare.cache_for", lambda *_: decentral.preparation.cache.Cache())
         folder = decentral.run(configured("a.csv", rounds=6, **keys)).folder
     if encoding == "cp1252":
         record = json.loads((folder / "run.json").read_text())

@@ -35,7 +35,7 @@ def test_python_values_are_a_configuration(data: tuple[Any, Any]) -> None:
     assert chosen.rounds == 40 and chosen.record.every == 4 and chosen.problem["l2"] == 0.05
     assert chosen.algorithm["compressor"]["name"] == "quantize" and chosen.algorithm["step_size"] == 0.1
     outcome = decentral.run(chosen)
-    assert outcome.x is not None and outcome.x.shape == (6, 4)
+    assert outcome.x is not None and outcome.x.shape == (6, 5)
     assert outcome.record["graph"]["arcs"] == [[0, 1], [0, 5], [1, 2], [2, 3], [3, 4], [4, 5]]
     again = experiment.load(outcome.folder / "config.toml")
     assert again == chosen and again.digest == chosen.digest
@@ -101,7 +101,7 @@ def test_arrays_may_say_whose_rows_they_are(data: tuple[Any, Any]) -> None:
     X, y = data
     agent = np.arange(60) % 3
     mine = decentral.setup(decentral.configure(algorithm="nids", graph="ring:3", data=(X, y, agent)))
-    np.testing.assert_array_equal(mine.problem.X[:20], X[agent == 0])
+    np.testing.assert_array_equal(mine.problem.X[:20, :-1], X[agent == 0])
     dealt = decentral.setup(
         decentral.configure(algorithm="nids", graph="ring:3", data={"X": X, "y": y, "split": "sorted"})
     )
@@ -174,11 +174,12 @@ def test_a_frame_may_hold_the_labels(tmp_path: Path, monkeypatch: pytest.MonkeyP
     frame = pandas.DataFrame(
         {"age": [31.5, 0.1 + 0.2, 47.0, 28.0], "bought": ["no", "yes", "yes", "no"], "size": [1.0, 2.0, np.nan, 4.0]}
     )
+    as_given = {"intercept": False, "precondition": False}
     keys = {"X": frame, "label": "bought", "missing": "drop", "split": "sorted"}
-    problem = decentral.setup(decentral.configure(algorithm="nids", graph="path:3", data=keys)).problem
+    problem = decentral.setup(decentral.configure(algorithm="nids", graph="path:3", data=keys, **as_given)).problem
     numbered = pandas.DataFrame({0: frame["age"], 1: frame["bought"] == "yes", 2: frame["size"] > 1})
     keys = {"X": numbered, "label": 1, "split": "sorted"}
-    same = decentral.setup(decentral.configure(algorithm="nids", graph="path:3", data=keys)).problem
+    same = decentral.setup(decentral.configure(algorithm="nids", graph="path:3", data=keys, **as_given)).problem
     assert same.X.tolist() == [[31.5, 0], [28, 1], [0.1 + 0.2, 1], [47, 0]]
     assert problem.y.tolist() == [-1, -1, 1] and problem.X.tolist() == [[31.5, 1.0], [28.0, 4.0], [0.1 + 0.2, 2.0]]
 

@@ -1,7 +1,6 @@
-"""data.intercept = "free" gives the models of scikit-learn, and `true` warns if its penalty biases the fit."""
+"""data.intercept = "free" gives the models of scikit-learn."""
 
 import json
-import warnings
 from dataclasses import dataclass
 from types import SimpleNamespace
 
@@ -16,7 +15,7 @@ from sklearn.metrics import log_loss
 import decentral
 from decentral import kernels, problems
 from decentral.autotune.surrogate import reduced_problem
-from decentral.errors import ConfigError, DataError, RunWarning
+from decentral.errors import ConfigError, DataError
 from decentral.problems.linear_models import LeastSquares
 
 ROWS, L2 = 120, 0.05
@@ -148,7 +147,7 @@ def test_the_search_keeps_the_intercept_apart_when_it_reduces_the_features(form)
 
 def test_consecutive_runs_do_not_share_the_optimal_value(tmp_path):
     keys = {"record": {"metrics": ["gap"]}, "rounds": 1}
-    penalized, free = (fit(tmp_path, "least-squares", intercept=value, **keys) for value in (True, "free"))
+    penalized, free = (fit(tmp_path, "least-squares", intercept=value, **keys) for value in ("penalized", "free"))
     assert free.record["problem"]["f_star"] < penalized.record["problem"]["f_star"] / 2
 
 
@@ -164,63 +163,5 @@ def test_a_subclass_keeps_its_positional_arguments():
 def test_refusals(tmp_path):
     with pytest.raises(ConfigError, match="works with the problems logistic, .* give true or false"):
         fit(tmp_path, f"{__file__}:Own", labels=SCORE)
-    with pytest.raises(DataError, match='give true or false, or "free"'):
+    with pytest.raises(DataError, match='give true, false, "free" or "penalized"'):
         fit(tmp_path, "logistic", intercept="fre")
-
-
-def intercept_warnings(*arguments, **keys):
-    with warnings.catch_warnings(record=True) as said:
-        warnings.simplefilter("always")
-        outcome = fit(*arguments, **keys)
-    return outcome, [str(w.message) for w in said if w.category is RunWarning and "intercept" in str(w.message)]
-
-
-@pytest.mark.parametrize(
-    "name, penalty", [*((name, {}) for name in LABELS if name != "nonconvex-logistic"),
-                      ("nonconvex-logistic", {"l2": 0.3}), ("least-squares", {"l2": 0.0, "l1": 0.5})]
-)  # fmt: skip
-def test_the_warning_states_the_bias(tmp_path, name, penalty):
-    outcome, said = intercept_warnings(tmp_path, name, intercept=True, penalty=penalty)
-    outputs = np.column_stack((X, np.ones(ROWS))) @ outcome.x[0].reshape(-1, 5).T
-    labels = LABELS[name][:, None]
-    if name == "softmax":
-        outputs, labels = np.exp(outputs) / np.exp(outputs).sum(axis=1, keepdims=True), labels == np.arange(3)
-    elif "logistic" in name:
-        outputs = expit(outputs)
-    (warning,) = said
-    assert f"about {np.abs((outputs - labels).mean(axis=0)).max():.2g} off" in warning
-    assert 'data.intercept = "free"' in warning
-
-
-@pytest.mark.parametrize("name", ["least-squares", "logistic", "softmax"])
-def test_centered_columns_without_an_intercept_get_the_warning(tmp_path, name):
-    data = {"X": np.column_stack((X, np.ones(ROWS))), "y": LABELS[name], "agent": AGENT, "scale": "standard"}
-    data["weighting"] = "samples"
-    keys = {"problem": name, "l2": L2, "graph": "ring:4", "algorithm": "nids", "rounds": 60, "out": tmp_path}
-    with pytest.warns(RunWarning, match='no intercept.* column of ones.*data.intercept = "free"') as said:
-        outcome = decentral.run(keys | {"data": data})
-    if name == "least-squares":
-        residuals = decentral.predict(outcome, data["X"]) - LABELS[name]
-    else:
-        indicators = LABELS[name][:, None] == np.unique(LABELS[name])
-        residuals = decentral.predict(outcome, data["X"], probabilities=True) - indicators
-    assert any(f"about {np.abs(residuals.mean(axis=0)).max():.2g} off" in str(one.message) for one in said)
-    for harmless in ({"intercept": "free"}, {"y": np.arange(ROWS) % 2 * 2 - 1}):
-        assert "intercept" not in str(decentral.run(keys | {"data": data | harmless}).record["warnings"])
-
-
-@pytest.mark.parametrize(
-    "name, keys",
-    [
-        ("least-squares", {"labels": 1000 * (SCORE - SCORE.mean())}),
-        ("least-squares", {"penalty": {"l2": 1e-4}}),
-        ("least-squares", {"intercept": "free"}),
-        ("least-squares", {"intercept": False}),
-        ("logistic", {"labels": (SCORE > np.median(SCORE)).astype(int)}),
-        ("softmax", {"penalty": {"l2": 1e-3}}),
-    ],
-)
-def test_harmless_fits_get_no_warning(tmp_path, name, keys):
-    keys = {"intercept": True, "target": {"grad_norm_sq_worst": 1e-8}} | keys
-    outcome, said = intercept_warnings(tmp_path, name, **keys)
-    assert (outcome.status, said) == ("target", [])

@@ -57,7 +57,7 @@ def outputs_of(outcome, rows=X):
     ],
 )
 def test_errors_and_predictions_are_those_of_the_module(net, loss, threshold):
-    outcome = run(net, loss, record={"metrics": ["test_error"]})
+    outcome = run(net, loss, record={"metrics": ["test_error"]}, data={"name": "mine.py:data", "classes": [0, 1]})
     outputs = outputs_of(outcome)
     classes = outputs.argmax(axis=1) if threshold is None else outputs[:, 0] > threshold
     assert 0 < outcome.row["test_error"] == pytest.approx(np.mean(classes != Y))
@@ -93,7 +93,6 @@ def test_the_seed_fixes_all_global_generators():
     [
         ({"rows": "Noisy(Y)"}, "only once"),
         ({"rows": "X, Y + 1"}, "integers 0 to 1"),
-        ({"rows": "X, 1.0 * Y"}, "data.regression"),
         ({"rows": "abs(X).astype('uint8'), Y"}, "255"),
         ({"loss": WEIGHTED}, "class weights"),
         ({"loss": "F.cross_entropy(nn.PReLU().double()(out), y)"}, "not trained"),

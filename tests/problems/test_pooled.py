@@ -25,7 +25,7 @@ def ridge_loss(x):
 
 
 def configured(folder, algorithm, y=Y, features=X, weighting="samples", **keys):
-    data = {"X": features, "y": y, "agent": OWNER, "weighting": weighting}
+    data = {"X": features, "y": y, "agent": OWNER, "weighting": weighting, "intercept": False}
     table = {"graph": "star:5", "problem": {"name": "least-squares", "l2": L2}, "rounds": 1200, "x0": 0.5}
     return decentral.configure(
         algorithm=algorithm, data=data, out=str(folder), **(table | {"record": {"every": 400}} | keys)
@@ -48,13 +48,12 @@ def test_every_exact_method_reaches_the_pooled_optimum(name, tmp_path):
     assert abs(outcome.x - RIDGE).max() < 1e-5
 
 
-def test_equal_weights_give_another_optimum_and_the_digest_of_no_key(tmp_path):
+def test_equal_weights_give_another_optimum(tmp_path):
     pooled = decentral.run(configured(tmp_path, "nids"))
     equal = configured(tmp_path, "nids", weighting="equal")
     outcome = decentral.run(equal)  # It follows in the same process, which keeps F* if the data are the same.
     assert abs(outcome.x - pooled.x).max() > 0.1
     assert abs(outcome.trace["gap"][-1]) < 1e-12
-    assert "weighting" not in equal.essence
     assert "weighted by samples" in pooled.record["problem"]["description"]
 
 
@@ -117,8 +116,8 @@ def test_each_site_has_its_own_file(tmp_path):
     for agent in range(5):
         rows = np.column_stack((X, Y))[OWNER == agent]
         np.savetxt(tmp_path / f"{agent}.csv", rows, delimiter=",", header="a,b,c,d,y", comments="")
-    data = {"path": str(tmp_path / "{agent}.csv"), "label": "y", "regression": True, "weighting": "samples"}
-    keys = {"graph": "star:5", "problem": "least-squares", "algorithm": "lead", "target": {"gap": 1e-12}}
+    data = {"path": str(tmp_path / "{agent}.csv"), "label": "y", "intercept": False}
+    keys = {"graph": "star:5", "problem": "least-squares", "l2": L2, "algorithm": "lead", "target": {"gap": 1e-12}}
     outcome = decentral.run(decentral.configure(data=data, out=str(tmp_path), **keys))
     assert outcome.rounds < 300
     assert abs(outcome.x.mean(axis=0) - RIDGE).max() < 1e-5

@@ -99,7 +99,7 @@ def test_without_a_free_intercept_the_columns_are_not_centered(tmp_path, interce
     features = X
     if intercept:
         features = np.column_stack((X, np.ones(ROWS)))
-    outcome = fit(tmp_path, "least-squares", data={"intercept": intercept})
+    outcome = fit(tmp_path, "least-squares", data={"intercept": intercept and "penalized"})
     assert_same_coefficients(outcome.x[0], peer("least-squares", features, fit_intercept=False).coef_, features)
 
 
@@ -215,7 +215,7 @@ def test_the_moments_of_many_blocks_take_a_few_matrices_of_memory(tmp_path):
         ({"l1": 0.1}, "would change problem.l1"),
         ({"box": [0, 1]}, "would change problem.box"),
         ({"name": "nonconvex-logistic"}, "works with the problems logistic"),
-        ({"precondition": "yes"}, "give true or false"),
+        ({"precondition": "yes"}, 'give true, false or "auto"'),
     ],
 )
 def test_refusals(tmp_path, problem, message):

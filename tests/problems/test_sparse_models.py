@@ -89,7 +89,7 @@ def test_a_wide_run_finds_scikit_learns_answer(tmp_path: Path) -> None:
     from sklearn.linear_model import LogisticRegression
 
     wide = sp.csr_matrix(sp.hstack([sp.csr_matrix((500, 10_000)), sp.csr_matrix(X)]))
-    data = {"X": wide, "y": Y, "scale": "unit", "intercept": True}
+    data = {"X": wide, "y": Y, "scale": "unit", "intercept": "penalized"}
     keys = {
         "graph": "ring:4",
         "algorithm": "lt-admm-cc",

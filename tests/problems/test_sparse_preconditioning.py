@@ -61,7 +61,9 @@ def test_the_rows_stay_sparse(tmp_path):
 @pytest.mark.parametrize("intercept", [True, False])
 def test_without_a_free_intercept_and_with_a_search(tmp_path, intercept):
     features = np.column_stack((X, np.ones((ROWS, int(intercept)))))
-    outcome = decentral.run(job(tmp_path, "least-squares", {"intercept": intercept}, algorithm="nids", rounds=3000))
+    outcome = decentral.run(
+        job(tmp_path, "least-squares", {"intercept": intercept and "penalized"}, algorithm="nids", rounds=3000)
+    )
     right = theirs("least-squares", features=features, fit_intercept=False)
     assert_same_coefficients(outcome.x[0], right.coef_, features)
 

@@ -412,7 +412,7 @@ def test_the_digest_is_that_of_the_source(config: Path) -> None:
 def test_show_and_own_parts(config: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["show", str(config), "--set", "problem.params={hidden=3}"]) == 0
     assert (
-        "torch module, model = my_model.py:net, loss = cross-entropy, l2 = 0, params = {'hidden': 3}; d = 26\n"
+        "torch module, model = my_model.py:net, loss = cross-entropy, l2 = 0, params = {'hidden': 3}, agents weighted equally; d = 26\n"
         in capfd.readouterr().out
     )
     assert main(["run", str(config), "--set", "problem.loss=my_model.py:hinge"]) == 0

@@ -1,7 +1,5 @@
 """Studies and tunings of a task."""
 
-import subprocess
-import sys
 import warnings
 from pathlib import Path
 
@@ -58,16 +56,8 @@ def test_tuning_picks_the_highest_value_of_a_maximized_metric(monkeypatch, capsy
     printed = capsys.readouterr().out
     assert "to maximize test_score" in printed and "compare results/job-tuned-test_score\n" in printed
     again, said = tuned()
-    assert again.best == tuning.best and said.count("only a few samples") == 1
+    assert again.best == tuning.best
 
 
 def test_tuning_warns_if_it_minimizes_a_score():
     assert tuned()[1].count('Task(maximize=["score"])') == 1
-
-
-@pytest.mark.warm
-def test_a_study_warns_once_of_stored_runs():
-    Path("study.toml").write_text(CONFIG + "study = { seeds = 2 }")
-    command = [sys.executable, "-m", "decentral", "study", "study.toml", "--workers", "1"]
-    said = [subprocess.run(command, capture_output=True, text=True, check=True).stderr for _ in range(2)]
-    assert [text.count("only a few samples") for text in said] == [0, 1]

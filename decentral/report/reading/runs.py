@@ -109,7 +109,7 @@ class Run:
         """
         files = {f"{table}.file": digest for table, digest in self.run_record.files.items()}
         try:
-            return flat(tomllib.loads(self.config)) | files
+            return flat(tomllib.loads(self.config)) | files | self.run_record.problem.settled
         except (ValueError, RecursionError):
             return {}
 

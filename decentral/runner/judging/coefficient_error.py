@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 
 from decentral.errors import Notice, Topic
-from decentral.experiment.assembly import has_free_intercept
+from decentral.experiment.own_data import has_free_intercept
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.problems.pooled import objective

@@ -15,6 +15,7 @@ from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values
 from decentral.experiment.remedy import Remedy
+from decentral.problems import AUTO, preconditioning_of
 from decentral.storage.run_record import Cause, RunRecord
 
 SHORTER_STEPS = 3
@@ -46,6 +47,7 @@ class Change:
         return Remedy("", self.key, self.value)
 
 
+PRECONDITION_KEY = "problem.precondition"
 LAZY_WEIGHTS = ("graph.weights",)
 SCALED_DATA = ("data.scale", "data.intercept")
 """The keys that a warning of the set-up may advise."""
@@ -57,7 +59,15 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
     Within a set, the changes that alter the experiment most come first.
     """
     likely, unlikely = _suspects(e, record)
-    additions = [[], _if_warned(SCALED_DATA, record), *([step] for step in _other_step_sizes(record)), unlikely]
+    pinned = []
+    if preconditioning_of(e.problem) == AUTO and record.problem.settled.get(PRECONDITION_KEY):
+        pinned = [Change(PRECONDITION_KEY, True)]  # A given step size would switch it off.
+    additions = [
+        [],
+        _if_warned(SCALED_DATA, record),
+        *([*pinned, step] for step in _other_step_sizes(record)),
+        unlikely,
+    ]
     found = [[change] for change in _less_mixing(e, record)]
     for added in additions:
         keys = {change.key for change in added}

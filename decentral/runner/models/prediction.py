@@ -153,7 +153,7 @@ def _outputs(
         X = sparse.dense(X, "rows", "Pass fewer rows at a time")
     y = np.zeros(count, np.int64) if len(classes) > 2 else np.ones((count, *target_shape), e.dtype)
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)
-    problem: Any = problems.build(e.problem, own)
+    problem: Any = problems.build(problems.resolved(e.problem), own)
     mean = np.concatenate((parameters, final_statistics(final, problem)), axis=1, dtype=e.dtype)
     return problem, problem.outputs(mean, X)[0].reshape(count, -1)
 

@@ -48,12 +48,14 @@ class Request:
 
     Attributes:
         relatives: The other run folders that it may continue from. With None, these are all of the same name.
+        may_keep_defaults: Whether it may be a stored run with former defaults, which has another folder.
     """
 
     force: bool = False
     resume: bool = False
     accept_changes: bool = False
     relatives: Sequence[Path] | None = None
+    may_keep_defaults: bool = False
 
 
 @dataclass

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from itertools import count
+from pathlib import Path
 from typing import Any
 
 from decentral import logs
@@ -45,11 +46,10 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
     stored = RunRecord()
     if not request.force:
         stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
-    outdated = ""
-    if stored and (what := _changed_since(e, stored, ranks)):
-        outdated = f"{what} changed since the stored run"
-    elif stored and _lacks_models(e, stored):
-        outdated = "the stored run has only the mean model"
+    doubt = ""
+    if stored and not request.resume:
+        doubt = doubt_about(e, stored) or _doubt_about_sites(stored, ranks)
+    outdated = doubt or _why_outdated(e, stored, ranks)
 
     def decide() -> dict[str, Any]:
         if e.record.tensorboard:
@@ -62,7 +62,7 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
             take(lock)
             record = RunRecord() if request.force else done(e)
             if not record or record == stored:  # Otherwise another process has held the lock, and finished.
-                if e.kind.unverifiable(e) and outdated:
+                if doubt or (e.kind.unverifiable(e) and outdated):  # Nor may its checkpoints be used.
                     move_outdated(e, lock, outdated)
                     return {}
                 return {"outdated": outdated}
@@ -82,6 +82,15 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
     if e.record.final == "mean":
         record.final = "mean"
     return Outcome(e.folder, record.status, record.why, record.rounds_run, plan["row"], x, record.content, again=True)
+
+
+def _why_outdated(e: Experiment, stored: RunRecord, ranks: Ranks) -> str:
+    """Return why a stored result is not the one that is asked for, or "". COLLECTIVE."""
+    if stored and (what := _changed_since(e, stored, ranks)):
+        return f"{what} changed since the stored run"
+    if stored and _lacks_models(e, stored):
+        return "the stored run has only the mean model"
+    return ""
 
 
 def _models(e: Experiment, record: RunRecord) -> Any:
@@ -112,16 +121,38 @@ def take(lock: Lock) -> None:
         log.warning(Notice.of(Topic.FOLDER, lock.trouble))
 
 
-def set_aside_if_changed(e: Experiment) -> None:
-    """Move a finished run whose inputs have changed into the folder `OUTDATED` beside it."""
-    if (record := done(e)) and (what := _changed_since(e, record, Ranks())):
-        lock = Lock(e.folder)
-        try:
-            take(lock)
-            if done(e) == record:  # else another process was first
-                move_outdated(e, lock, f"{what} changed since the stored run")
-        finally:
-            lock.release()
+def doubt_about(e: Experiment, record: RunRecord) -> str:
+    """Return why stored work is not known to be what `e` computes now, or "". Only --resume keeps such work."""
+    if other := record.other_version:
+        return f"the stored run was computed by {other}"
+    if record.status in DONE and e.kind.is_task and not record.inputs.has_all_samples:
+        return "the samples of the task cannot be compared with those of the stored run"
+    return ""
+
+
+def _doubt_about_sites(record: RunRecord, ranks: Ranks) -> str:
+    if ranks.size not in (1, record.ranks) and inputs.sites_of(record):
+        return "on other ranks, the agents' own Datasets are not compared with a stored run"
+    return ""
+
+
+def set_aside_if_outdated(e: Experiment, resume: bool) -> None:
+    """Move stored work that a study must repeat into the folder `OUTDATED` beside it."""
+    record = read_run_record(e.folder)
+    why = ""
+    if record and not resume:
+        why = doubt_about(e, record)
+    if not why and done(e) and (what := _changed_since(e, record, Ranks())):
+        why = f"{what} changed since the stored run"
+    if not why:
+        return
+    lock = Lock(e.folder)
+    try:
+        take(lock)
+        if read_run_record(e.folder) == record:  # else another process was first
+            move_outdated(e, lock, why)
+    finally:
+        lock.release()
 
 
 def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
@@ -136,15 +167,20 @@ def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
 
 def move_outdated(e: Experiment, lock: Lock, why: str) -> None:
     """Move the run's locked folder into `OUTDATED`, and lock a new one."""
-    place = e.folder.parent / OUTDATED / e.folder.name
+    move_to_outdated(e.folder, why)
+    take(lock)
+
+
+def move_to_outdated(folder: Path, why: str) -> None:
+    """Move a folder whole into `OUTDATED`, and say why."""
+    place = folder.parent / OUTDATED / folder.name
     try:
         place.mkdir(parents=True, exist_ok=True)
         place /= next(str(n) for n in count(1) if not (place / str(n)).exists())
-        e.folder.rename(place)
+        folder.rename(place)
     except OSError as error:
-        raise ConfigError(f"{why}, and {e.folder} cannot be moved ({error}): {RERUN}") from None
+        raise ConfigError(f"{why}, and {folder} cannot be moved ({error}): {RERUN}") from None
     log.warning(f"{why}, so it runs again. The earlier result is now in {place}")
-    take(lock)
 
 
 def done(e: Experiment) -> RunRecord:
@@ -193,10 +229,8 @@ def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
         every = record.every or e.record.every
         if every and rows <= record.rounds_run // every:
             log.warning(f"the stored trace has fewer rows than record.every = {every} gives: {RERUN}")
-    if ranks.size not in (1, record.ranks) and inputs.sites_of(record):
-        log.warning(
-            f"on other ranks, the agents' own Datasets are not compared with a stored run. If they changed, {RERUN}"
-        )
+    if doubt := _doubt_about_sites(record, ranks):
+        log.warning(f"{doubt}. If they changed, {RERUN}")
     if died := [agent for loss in record.lost if loss.ranks for agent in loss.agents]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
     if record.has_models and not (e.folder / "final.npz").exists():
@@ -207,8 +241,8 @@ def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
             log.warning(
                 "that version did not match data.group to the names of nodes, so a node may have been trained on the rows of another"
             )
-    if e.kind.reuse_warning:
-        log.warning(f"{e.kind.reuse_warning}. If others changed, {RERUN}")
+    if e.kind.is_task and not record.inputs.has_all_samples:
+        log.warning(f"only a few samples of the task were compared with this stored run. If others changed, {RERUN}")
     if not record.inputs:
         for name in inputs.references(e).values():
             log.warning(f"what {name} reads may have changed since this run: {RERUN}")

@@ -19,7 +19,7 @@ from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
 from decentral.metrics.running_statistics import own_samples, pooled, stored_statistics
 from decentral.neighborhood.ranks import version
-from decentral.runner.judging import coefficient_error, intercept_bias, metrics_traffic
+from decentral.runner.judging import coefficient_error, metrics_traffic
 from decentral.runner.outcome import Ending, spent_rounds
 from decentral.runner.resuming import site_tables
 from decentral.runner.resuming.changed_inputs import origin
@@ -390,7 +390,6 @@ class Output:
         if x is not None and status in DONE:
             self.warnings += self._warn_of_other_mean(x)
             with self.overhead.counting("storage"):
-                self.warnings += intercept_bias.warnings(self.experiment, self.setup, x)
                 self.warnings += coefficient_error.warnings(self.experiment, self.setup, x)
         traffic = self.traffic()
         totals = RunRecord()

@@ -15,13 +15,13 @@ from decentral.algorithms.floors import floor_reason
 from decentral.errors import Advisory
 from decentral.estimators.site_batches import each_agent, has_site_batches
 from decentral.experiment import Experiment, marks
-from decentral.experiment.assembly import describe
 from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
+from decentral.experiment.schema import CURRENT
 from decentral.graph import summary
 from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, version
-from decentral.preparation import inputs
+from decentral.preparation import inputs, objective
 from decentral.runner.running import recipe
 from decentral.storage import formats
 from decentral.storage.folder import now
@@ -88,7 +88,9 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         name=e.problem["name"], d=setup.problem.d, L=_known(facts.L), mu=_known(facts.mu), f_star=setup.f_star,
     )  # fmt: skip
     problem.content |= kind.problem_entries(setup.problem)
-    problem.description = describe(e)
+    problem.description = objective.describe(e, setup)
+    if e.defaults == CURRENT:
+        problem.settled = objective.settled_keys(e, setup)
     if data and data.dataset.y.ndim > 1:
         problem.target_shape = data.dataset.y.shape[1:]
     pace = Pace.of(method)
