@@ -15,15 +15,20 @@ from decentral.errors import ProblemError
 log = logs.Logger(__name__)
 
 
+def _is_adapter(layer: nn.Module) -> bool:
+    """Whether a layer has its own `train` and trained parameters, which it may merge into a frozen weight."""
+    return type(layer).train is not nn.Module.train and any(p.requires_grad for p in layer.parameters(False))
+
+
 def _frozen_layers(module: nn.Module) -> Iterator[nn.Module]:
     """Yield the parts of a training module on which `eval` was called.
 
-    A part that has training layers inside is not among them: it is a loaded model, to which adapters were added.
+    A part that has training layers or adapters inside is not among them: it is a loaded model with additions.
     """
     for child in module.children():
         if child.training:
             yield from _frozen_layers(child)
-        elif not any(layer.training for layer in child.modules()):
+        elif not any(layer.training or _is_adapter(layer) for layer in child.modules()):
             yield child
 
 
@@ -96,7 +101,7 @@ class Modes:
     def _mergeable_weights(self) -> Iterator[nn.Parameter]:
         """Yield the frozen weights in, or one level below, each layer with its own `train` and trained parameters."""
         for layer in self._layers:
-            if type(layer).train is not nn.Module.train and any(p.requires_grad for p in layer.parameters(False)):
+            if _is_adapter(layer):
                 for name, weight in layer.named_parameters():
                     if name.count(".") <= 1 and not weight.requires_grad and not nn.parameter.is_lazy(weight):
                         yield weight

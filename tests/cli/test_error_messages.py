@@ -177,7 +177,11 @@ CASES = [
     (['data.fallback=["a"]'], "unknown data.fallback", "breast-cancer"),
     (["data.name=file", "data.path=/dev/zero"], 'cannot read "/dev/zero"', "not a regular file"),
     (["data.name=file", "data.path=pipe"], 'cannot read "pipe"', "not a regular file"),
-    (["data.name=file", "data.path=large.npz"], "the curvature of the loss overflows float64", "data.scale"),
+    (
+        ["data.name=file", "data.path=large.npz", "problem.precondition=false"],
+        "the curvature of the loss overflows float64",
+        "data.scale",
+    ),
     (["data=", "problem={name='quadratic', L=1e300, mu=1e300}", "dtype=float32"], "overflows float32", "problem.L"),
     (["data.samples=100000000"], "would take about 48 GB of memory, most of it for the data", "this machine has"),
     (["data.features=2147483648"], "TB of memory, most of it for the data", "this machine has"),

@@ -51,7 +51,7 @@ def main() -> None:
     experiment = decentral.load("faults.toml")
     assert decentral.run(experiment, resume=True).folder == experiment.folder
     try:
-        decentral.run(decentral.load("faults.toml", ["data.path=bad{agent}.csv"]))
+        decentral.run(decentral.load("faults.toml", ["data.path=bad{agent}.csv", "data.fewest_rows=1"]))
     except DataError as error:
         Path(f"error{rank}").write_text(str(error))
     Path(f"touched{rank}").write_text("\n".join(touched))

@@ -43,7 +43,7 @@ def shares():
 
 def check(data, frames, labels, encoded):
     """Compare the predictions with the ridge regression on the pooled rows, whose features are `encoded`."""
-    outcome = decentral.run(RIDGE | {"data": data | POOLED})
+    outcome = decentral.run(RIDGE | {"data": data | POOLED | {"intercept": False}})
     X, y = encoded.to_numpy(float), np.concatenate(labels)
     solution = np.linalg.solve(X.T @ X / len(X) + 0.5 * np.eye(X.shape[1]), X.T @ y / len(X))
     np.testing.assert_allclose(decentral.predict(outcome, pd.concat(frames)), X @ solution, atol=1e-6)

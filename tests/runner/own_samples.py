@@ -35,7 +35,7 @@ def warnings_of(**keys):
 
 def random_keys_give_the_ridge_solution(seed):
     rng = np.random.default_rng(seed)
-    data = own(seed, weighting=str(rng.choice(["equal", "samples"])), intercept=bool(rng.integers(2)))
+    data = own(seed, weighting=str(rng.choice(["equal", "samples"])), intercept=bool(rng.integers(2)) and "penalized")
     if seed % 2:
         data["X"] = csr_array(data["X"])
     keys = {"rounds": 200, "every": 50, "transport.placement": rng.permutation(3).tolist()}

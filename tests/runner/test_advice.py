@@ -165,7 +165,7 @@ def spoiled():
 
 @pytest.mark.usefixtures("blank_figures")
 def test_a_result_of_the_wrong_start_says_so_until_it_is_run_again(command, spoiled):
-    returned = command("run", spoiled)
+    returned = command("run", spoiled, "--resume")
     for text in (returned.out + returned.err, *views(command, "old")):
         words = " ".join(text.split())
         assert "0.3.0 initialized this method wrongly" in words and "smaller step" not in words

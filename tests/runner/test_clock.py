@@ -39,7 +39,9 @@ def configured(folder, method="lead", **keys):
     X = np.random.default_rng(0).normal(size=(40, 3))
     data = {"X": X, "y": np.sign(X[:, 0]), "agent": np.repeat(np.arange(6), SAMPLES)}
     defaults = {"graph": sites(), "rounds": 12, "x0": "random", "problem": "logistic", "data": data}
-    return decentral.configure(algorithm={"name": method, "step_size": 0.02}, out=str(folder), **defaults | keys)
+    return decentral.configure(
+        algorithm={"name": method, "step_size": 0.02}, out=str(folder), defaults="0.16.0", **defaults | keys
+    )
 
 
 def run(*arguments, **keys):

@@ -98,7 +98,7 @@ def test_the_warning_precedes_the_search(monkeypatch):
     monkeypatch.setattr(prepare, "resolve", lambda *_: pytest.fail("the search began"))
     keys = {"algorithm": "lt-admm-cc", "graph": "ring:4", "rounds": "auto", "target": {"grad_norm_sq": 1e-8}}
     with warnings.catch_warnings(action="error"), pytest.raises(RunWarning, match="badly scaled"):
-        decentral.run(keys | {"data": (X * 1e3, Y)})
+        decentral.run(keys | {"data": (X * 1e3, Y), "precondition": False})
 
 
 def test_the_commands_name_the_column_once(command):  # noqa: F811
@@ -121,7 +121,7 @@ keys = dict(problem="least-squares", algorithm="nids", step_size=1e-7, graph="ri
 def run(X, y):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        decentral.run(keys | {"data": {"X": X, "y": y, "per_rank": True}}, try_remedies=False)
+        decentral.run(keys | {"data": {"X": X, "y": y, "per_rank": True, "fewest_rows": 1}}, try_remedies=False)
     return [str(one.message) for one in caught if "badly scaled" in str(one.message)]
 
 messages = run(X * [1, [1, 1e3, 1][rank], [1, 1, 1e3][rank]], X[:, 0])

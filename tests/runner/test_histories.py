@@ -122,7 +122,7 @@ def test_no_key_of_execution_or_output_changes_the_models(kind):
     edits["out"] = {}  # Each of these runs has another one.
     expected = run(table)[0].x
     roles = decentral.parse(table).roles
-    for key in sorted(roles.keys() - {"device"}):  # A GPU rounds in another way.
+    for key in sorted(roles.keys() - {"device", "data.encoding", "data.fewest_rows"}):  # See NOT_EDITED.
         if roles.of(key) not in (Role.EXECUTION, Role.OUTPUT):
             continue
         found = run(edited(table, edits[key]), out=key)[0].x

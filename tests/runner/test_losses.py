@@ -160,15 +160,15 @@ def test_ranks_lose_the_same_agents_to_the_same_bits(here: Path) -> None:
 DIES = """if True:
     import os, signal, sys
     from decentral import cli
-    from decentral import runner
+    from decentral.runner.running import attempt
     from decentral.launcher import launched_rank
-    rounds = runner.rounds
+    rounds = attempt.rounds
     def dying(*arguments, **named):
         for k, state in rounds(*arguments, **named):
             if k == 30 and launched_rank() == 0:
                 os.kill(os.getpid(), signal.SIGKILL)
             yield k, state
-    runner.rounds = dying
+    attempt.rounds = dying
     sys.exit(cli.main(sys.argv[1:]))"""
 
 

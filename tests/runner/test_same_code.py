@@ -25,7 +25,7 @@ record = { metrics = ["loss"] }
     "method.py": "from parts.base import Method\ntry:\n    import extra\nexcept ImportError:\n    pass\n",
     "parts/base.py": "from decentral import algorithms\nMethod = type(algorithms.build({'name': 'd-psgd'}))\n",
     "extra.py": "\n",
-    **{f"rows{i}.csv": f"x,label\n{i}.5,0\n-1.5,1\n" for i in range(9)},
+    **{f"rows{i}.csv": f"x,label\n{i}.5,0\n-1.5,1\n2.5,1\n" for i in range(9)},
 }
 
 

@@ -91,7 +91,7 @@ def test_unchanged_inputs_are_not_called_changed(params, keys, calls, threads):
     threads(1)
     jobs.run(rounds=2, **keys)
     threads(2)
-    assert jobs.run(rounds=2, **keys).again
+    assert jobs.run(rounds=2, resume=True, **keys).again
     watch = jobs.Start()
     decentral.run(jobs.configured(rounds=3, transport={"threads": 2}, **keys), resume=True, watch=watch)
     assert watch.first == 2

@@ -185,5 +185,7 @@ def test_wrong_batches_are_refused(estimator, keys, message):
 )
 def test_a_run_warns_if_a_smaller_batch_counts_less(method, clip_norm, batch, warns, recwarn):
     problem = {"task": f"{__file__}:make", "clip_norm": clip_norm}
-    decentral.run(configured({"batch": batch}, method, problem=problem, rounds=1), try_remedies=False)
+    decentral.run(
+        configured({"batch": batch}, method, problem=problem, rounds=1, data={"weighting": "equal"}), try_remedies=False
+    )
     assert any("moves the optimum" in str(warning.message) for warning in recwarn) == warns

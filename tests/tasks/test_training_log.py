@@ -105,7 +105,15 @@ def test_the_mean_and_the_worst_of_the_agents_that_remain():
     first = np.vstack([plain_loop(deepcopy(model), sites[agent], 1, 0.1, 0) for agent in (1, 2)])
     task = decentral.torch.Task(model, lambda agent: sites[agent])
     faults = [{"round": 0, "agents": [0]}]
-    outcome = jobs.run(task, algorithm=SGD, graph="ring:3", faults=faults, rounds=1, record={"log_every": 1})
+    outcome = jobs.run(
+        task,
+        algorithm=SGD,
+        graph="ring:3",
+        faults=faults,
+        rounds=1,
+        record={"log_every": 1},
+        data={"weighting": "equal"},
+    )
     [row] = rows_of(outcome)
     assert [row["train_loss"], row["train_grad_norm"]] == pytest.approx(first.mean(axis=0), rel=1e-5)
     assert [row["train_loss_worst"], row["train_grad_norm_worst"]] == pytest.approx(first.max(axis=0), rel=1e-5)
@@ -152,7 +160,7 @@ def test_a_target_ends_the_rows_and_an_extension_has_them_all():
 def test_the_function_is_no_part_of_the_run():
     stored = jobs.run()
     Path("writer.py").write_text(WRITER)
-    again = jobs.run(record={"log": "writer.py:log"})
+    again = jobs.run(record={"log": "writer.py:log"}, resume=True)
     assert again.again and again.folder == stored.folder
     jobs.run(record={"log": "writer.py:log"}, out="other")
     Path("writer.py").write_text(WRITER + "    return 1\n")

@@ -157,7 +157,7 @@ def test_a_repaired_script_goes_on_if_the_user_says_so():
     np.testing.assert_array_equal(outcome.x, decentral.run(script(out="whole")).x)
     assert list(folder.glob("checkpoint/*"))
     with pytest.warns(RunWarning, match=f"changed at round {last} of this stored run"):
-        decentral.run(repaired)
+        decentral.run(repaired, resume=True)
 
 
 def test_a_repair_may_drop_samples_but_not_change_the_model():

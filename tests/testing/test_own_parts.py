@@ -37,7 +37,8 @@ def test_a_run(tmp_path: Path) -> None:
     assert experiment.parse(chosen.table()) == chosen
     done = runner.run(chosen)
     assert (
-        done.status == "target" and done.record["problem"]["description"] == "Huber regression, l2 = 0.05, width = 0.5"
+        done.status == "target"
+        and done.record["problem"]["description"] == "Huber regression, l2 = 0.05, width = 0.5, agents weighted equally"
     )
     assert runner.run(chosen).again
 

@@ -28,7 +28,9 @@ def configured(folder, method, **keys):
     X = np.random.default_rng(0).normal(size=(sum(SAMPLES), 1024)) / 32
     data = {"X": X, "y": np.sign(X[:, 0]), "agent": np.repeat(np.arange(8), SAMPLES)}
     defaults = {"graph": "ring:8", "rounds": 150, "every": 7, "problem": "logistic", "data": data}
-    return decentral.configure(algorithm={"step_size": 1e-3} | method, out=str(folder), **defaults | keys)
+    return decentral.configure(
+        algorithm={"step_size": 1e-3} | method, out=str(folder), defaults="0.16.0", **defaults | keys
+    )
 
 
 def drawn(seed):

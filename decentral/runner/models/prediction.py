@@ -58,7 +58,7 @@ def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False
         >>> decentral.coefficients(outcome).classes
         ['high', 'low']
         >>> decentral.predict(outcome, [[0.7]], probabilities=True).round(1).tolist()
-        [[0.7, 0.3]]
+        [[0.9, 0.1]]
     """
     folder = folder_of(run)
     record = read_run_record(folder)
