@@ -133,7 +133,7 @@ def tune(options: Namespace) -> int | None:
             _tune_configuration(options)
     except (KeyboardInterrupt, SystemExit):
         if launched_rank() == 0:
-            print("interrupted: run the same command to continue")
+            print("interrupted: continue with the same command and --resume")
         raise
     return None
 

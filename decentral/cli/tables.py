@@ -97,7 +97,7 @@ def print_study(study: Study, ended: Counter[str], runs: int, comparison: Compar
     }
     counts = [f"{ended[status]} {text}" for status, text in words.items() if ended[status]]
     if missing := runs - ended.total():
-        counts.append(f"{missing} unfinished (run the same command to continue)")
+        counts.append(f"{missing} unfinished (continue with --resume)")
     print(f"outcome   {runs} runs: {', '.join(counts) or 'the study has fewer runs than parts'}")
     if comparison:
         for line in _study_notes(study, comparison):

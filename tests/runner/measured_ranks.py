@@ -111,7 +111,8 @@ def memory_of_options():
         "search": on_sites | {"data": {"path": "sparse{agent}.svm", "scale": "maxabs", "fewest_rows": 1}},
         "scaling": on_sites
         | {"data": {"path": "sparse{agent}.svm", "scale": "maxabs", "fewest_rows": 1}, "step_size": 0.1},
-        "columns": on_sites | {"data": {"path": "dense{agent}.npz", "scale": "standard"}, "step_size": 1e-4},
+        "columns": on_sites
+        | {"data": {"path": "dense{agent}.npz", "scale": "standard", "fewest_rows": 1}, "step_size": 1e-4},
         "x0": {"algorithm": "nids", "step_size": 0.1, "x0": "start.npz", "transport": backwards},
         "sparseloco": {"algorithm": "sparseloco", "local_steps": 1, "step_size": 0.1, "compressor": "identity"},
     }

@@ -1,6 +1,5 @@
 """A user's script for three ranks, each with samples of its own. test_own_samples.py starts it; NumPy is the oracle."""
 
-import warnings
 from pathlib import Path
 
 import numpy as np
@@ -24,13 +23,6 @@ def shares(seed):
 def own(seed=0, **keys):
     X, y = shares(seed)[world.rank]
     return {"X": X, "y": y, "per_rank": True} | keys
-
-
-def warnings_of(**keys):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        decentral.run(RIDGE | keys)
-    return world.bcast(" ".join(str(one.message) for one in caught))
 
 
 def random_keys_give_the_ridge_solution(seed):
@@ -101,15 +93,16 @@ def all_ranks_get_the_error():
         decentral.run(RIDGE | {"data": own(), "graph": "ring:6"})
 
 
-def dropped_inputs_get_a_warning():
+def differing_inputs_are_refused():
     common = shares(0)[0]
-    assert "rank 0" not in warnings_of(data=common, x0=np.ones(4))
-    assert "rank 0" not in warnings_of(data=own(), x0=np.array(world.allgather(np.full(4, world.rank))))
-    for _ in range(2):  # The second result is a stored one.
-        assert "per_rank" in warnings_of(data=shares(0)[world.rank])
+    decentral.run(RIDGE | {"data": common, "x0": np.ones(5)})
+    decentral.run(RIDGE | {"data": own(), "x0": np.array(world.allgather(np.full(5, world.rank)))})
+    with pytest.raises(DecentralError, match="per_rank"):
+        decentral.run(RIDGE | {"data": shares(0)[world.rank]})
     for data in (common, own()):
-        assert "x0 differs on rank 2," in warnings_of(data=data, x0=np.full(4, world.rank // 2))
-    assert "rank 0" not in warnings_of(data="common.py:load")
+        with pytest.raises(DecentralError, match="x0 differs on rank 2,"):
+            decentral.run(RIDGE | {"data": data, "x0": np.full(5, world.rank // 2)})
+    decentral.run(RIDGE | {"data": "common.py:load"})
 
 
 for case in range(6):
@@ -119,4 +112,4 @@ a_longer_run_continues()
 shares_may_lack_classes()
 no_sample_is_stored()
 all_ranks_get_the_error()
-dropped_inputs_get_a_warning()
+differing_inputs_are_refused()

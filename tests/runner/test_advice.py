@@ -135,7 +135,7 @@ def test_a_wrong_time_limit_is_refused_before_the_run(command, monkeypatch):
 def views(command, study):
     """What the commands show of a study."""
     folder = f"results/{study}"
-    yield command("study", f"{study}.toml", "--workers", 1).out
+    yield command("study", f"{study}.toml", "--workers", 1, "--resume").out
     yield Path(folder, "study.csv").read_text()
     yield command("compare", folder).out
     yield command("compare", folder, "--latex").out

@@ -21,7 +21,8 @@ def data(seed):
 
 def ridge(seed, rounds=200, **keys):
     method = dict(name="nids", step_size=0.4)
-    return decentral.configure(graph="ring:4", algorithm=method, problem="least-squares", data=data(seed), rounds=rounds, intercept=False, l2=0.1, **keys)
+    keys |= {"intercept": False, "l2": 0.1}
+    return decentral.configure(graph="ring:4", algorithm=method, problem="least-squares", data=data(seed), rounds=rounds, **keys)
 
 def solve(seed, comm):
     outcome = decentral.run(ridge(seed), ranks=comm)

@@ -164,7 +164,7 @@ def test_the_function_is_no_part_of_the_run():
     assert again.again and again.folder == stored.folder
     jobs.run(record={"log": "writer.py:log"}, out="other")
     Path("writer.py").write_text(WRITER + "    return 1\n")
-    assert jobs.run(record={"log": "writer.py:log"}, out="other").again
+    assert jobs.run(record={"log": "writer.py:log"}, out="other", resume=True).again
 
 
 def failing(row):

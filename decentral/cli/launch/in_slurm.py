@@ -26,8 +26,8 @@ def with_array_index(request: Request) -> Request:
 
 
 def after_requeue(request: Request) -> Request:
-    """A run continues when Slurm starts its job again. Studies and scripts do that by themselves."""
-    if not (slurm.was_requeued() and subcommand(request.command) == "run"):
+    """A run, a study or a tuning continues when Slurm starts its job again. Scripts do that by themselves."""
+    if not (slurm.was_requeued() and subcommand(request.command) in ("run", "study", "tune")):
         return request
     return request.resumed()
 
