@@ -1,7 +1,7 @@
 """Linear models with the interface of scikit-learn, fitted to the rows of all ranks without moving a row.
 
 Example:
-    # mpirun -n 8 python -m mpi4py fit.py
+    # mpirun -n 8 python fit.py
     from decentral.linear_model import LogisticRegression
 
     model = LogisticRegression(C=1.0).fit(X, y)  # this rank's rows

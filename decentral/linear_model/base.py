@@ -96,7 +96,12 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         """Forget the last fit, and check that the ranks have the same parameters. Warn at the end. COLLECTIVE."""
         for name in [name for name in vars(self) if name.endswith("_") and not name.startswith("_")]:
             delattr(self, name)
-        with messages.as_estimator_error(), logs.listening(mute=True), logs.collecting_warnings() as logged:
+        with (
+            communicators.reserved(self.ranks),
+            messages.as_estimator_error(),
+            logs.listening(mute=True),
+            logs.collecting_warnings() as logged,
+        ):
             ranks = communicators.ranks_of(self.ranks)
             ranks.meet()
             parameters = {"the estimator": type(self).__name__} | self.get_params(deep=False)

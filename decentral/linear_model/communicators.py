@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
 
 from decentral.errors import EstimatorError
 from decentral.neighborhood.ranks import Ranks
+from decentral.transport.exclusive import exclusively
 
 PREDEFINED = ("COMM_WORLD", "COMM_SELF")
 
@@ -28,6 +30,11 @@ def without_communicator(ranks: Any) -> Any:
         if ranks == getattr(mpi, name):
             return FormerCommunicator(name)
     return FormerCommunicator()
+
+
+def reserved(given: Any) -> AbstractContextManager[None]:
+    """Keep other threads from the ranks of a fit."""
+    return exclusively(None if given == FormerCommunicator("COMM_WORLD") else given)
 
 
 def ranks_of(given: Any) -> Ranks:

@@ -57,6 +57,7 @@ from decentral.storage.folder import Lock
 from decentral.storage.recorder import write_record
 from decentral.storage.run_record import AttemptEntry
 from decentral.transport import watchdog
+from decentral.transport.exclusive import exclusively
 from decentral.transport.overhead import SETUP, Overhead
 
 if TYPE_CHECKING:
@@ -105,18 +106,19 @@ def run(
         >>> outcome.status, len(outcome.x)  # a model for each agent
         ('target', 4)
     """
-    if ranks is not None:
-        ranks = Ranks.of(ranks)  # From here on, an uncaught error of one group leaves no other waiting.
-    if isinstance(experiment, dict):
-        from decentral.experiment.from_python import configure  # loads networkx
+    with exclusively(ranks):
+        if ranks is not None:
+            ranks = Ranks.of(ranks)  # From here on, an uncaught error of one group leaves no other waiting.
+        if isinstance(experiment, dict):
+            from decentral.experiment.from_python import configure  # loads networkx
 
-        experiment = configure(**experiment)
-    elif not isinstance(experiment, Experiment):
-        experiment = load(experiment)
-    termination.exit_unless_continued(experiment, resume, accept_changes)
-    resume = resume or accept_changes
-    request = Request(force, resume, accept_changes, may_keep_defaults=resume and not force)
-    return run_as_requested(experiment, request, watch, ranks, try_remedies)
+            experiment = configure(**experiment)
+        elif not isinstance(experiment, Experiment):
+            experiment = load(experiment)
+        termination.exit_unless_continued(experiment, resume, accept_changes)
+        resume = resume or accept_changes
+        request = Request(force, resume, accept_changes, may_keep_defaults=resume and not force)
+        return run_as_requested(experiment, request, watch, ranks, try_remedies)
 
 
 def run_as_requested(
