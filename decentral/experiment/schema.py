@@ -35,6 +35,9 @@ from decentral.registry.first_keys import drop_new_defaults
 from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
 
+ONCE_IMPLIED = (("encoding", "cp1252"), ("encoding", "utf-16"), ("spelling", "exact"))
+"""Parameters of a graph file that earlier releases applied unasked. They stay out of the digest, so such runs keep their folders."""
+
 
 class GraphTable(Struct, frozen=True):
     """The table [graph].
@@ -432,6 +435,8 @@ class Experiment(Top, frozen=True, dict=True):
         topology = table["graph"]["topology"]
         if topology.startswith("file:"):
             table["graph"]["topology"] = file_digest(str(topologies.from_file.find(topology.removeprefix("file:"))))
+            params = table["graph"]["params"]
+            table["graph"]["params"] = {key: params[key] for key in params if (key, params[key]) not in ONCE_IMPLIED}
         weights = table["graph"]["weights"]
         if isinstance(weights, dict) and isinstance(weights.get("matrix"), str):
             weights["matrix"] = file_digest(weights["matrix"])
