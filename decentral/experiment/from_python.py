@@ -23,10 +23,9 @@ from msgspec.structs import replace
 from decentral.algorithms import build
 from decentral.data import masks, sample_weights
 from decentral.data.arrays import as_array
-from decentral.data.data_frames import as_pandas
 from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
 from decentral.errors import ConfigError, unknown_key
-from decentral.experiment.data_objects import ARRAYS, names_nodes, table_of_data
+from decentral.experiment.data_objects import ARRAYS, table_of_data
 from decentral.experiment.graph_objects import table_of_graph
 from decentral.experiment.object_files import write_once
 from decentral.experiment.parsing import Override, as_plain_data, homes, parse
@@ -78,7 +77,7 @@ def configure(**keys: Any) -> Experiment:
     if is_per_rank(experiment.data):
         data = _merged(keys).get("data", {})
         if "X" in data:
-            samples = RankSamples(as_pandas(data["X"]), data.get("y"))
+            samples = RankSamples(data["X"], data.get("y"))
             if sample_weights.is_array(data.get(sample_weights.KEY)):
                 samples = dataclasses.replace(samples, weights=data[sample_weights.KEY])
             return replace(experiment, data=TableWithSamples(experiment.data, samples))
@@ -147,7 +146,7 @@ def graph_table(graph: Any, others: dict[str, Any]) -> Any:
     """Return the table [graph] for any value of the argument `graph`. `others` has the other arguments."""
     time: dict[str, Any] = others | _table("time", others.get("time", {}))
     named = {key: time[key] for key in ("bandwidth", "latency", "speed") if isinstance(time.get(key), str)}
-    return table_of_graph(graph, _out(others), names_nodes(others.get("data")), named)
+    return table_of_graph(graph, _out(others), True, named)
 
 
 def _out(keys: dict[str, Any]) -> Path:
