@@ -230,7 +230,7 @@ def checkpoint_of_older_version(folder: Path, monkeypatch: pytest.MonkeyPatch, i
     """Leave a checkpoint of a version that read star.csv as another graph, and recorded no names."""
     with monkeypatch.context() as patch:
         patch.setattr("topologies.from_file.read", lambda path: Graph(instead.n_agents, instead.tail, instead.head))
-        patch.setattr("decentral.preparation.prepare.cache_for", lambda e, ranks: decentral.preparation.cache.Cache())
+        patch.setattr("decentral.preparation.prepare.cache_for", lambda *_: decentral.preparation.cache.Cache())
         assert checkpoints(decentral.run(configured(folder, record={"checkpoint": 3})).folder)
 
 
