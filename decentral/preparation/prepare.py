@@ -452,16 +452,22 @@ def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborho
     """Compute the optimal value F*. The gradient tolerance aims at an error of 1e-17, by F(x) − F* ≤ ‖∇F(x)‖²/2μ. COLLECTIVE."""
     start = None
     # A start from a subsample halves the time. That of a site might be a single row.
-    if data is not None and data.shares is None and data.rows >= OVERDETERMINED * problem.d:
+    if data is not None and not _is_private(data) and data.rows >= OVERDETERMINED * problem.d:
         subsample = data.problem(e, hood.graph.ids[hood.agents], 8)
         start, _ = optimum(with_mean_size(subsample, problem, 8), hood, 1e-2)
-    return float(optimum(problem, hood, max(1e-13, (2e-17 * max(mu, 0.0)) ** 0.5), start)[1])
+    tolerance = max(1e-13, (2e-17 * max(mu, 0.0)) ** 0.5)
+    return float(optimum(problem, hood, tolerance, start, _is_private(data))[1])
+
+
+def _is_private(data: Data | None) -> bool:
+    return data is not None and data.shares is not None
 
 
 def _add_minimizer(setup: Setup, cache: Cache, facts: Facts) -> None:
     """Set `x_star`, and add a warning if there may be others. COLLECTIVE."""
-    setup.x_star = cache.once("x_star", lambda: optimum(setup.problem, setup.hood)[0])
-    if not is_unique(setup.problem, setup.hood, setup.x_star, facts.mu, facts.L):
+    is_private = _is_private(setup.data)
+    setup.x_star = cache.once("x_star", lambda: optimum(setup.problem, setup.hood, is_private=is_private)[0])
+    if not is_unique(setup.problem, setup.hood, setup.x_star, facts.mu, facts.L, is_private):
         setup.warnings.append(
             "the minimizer x* may not be unique, or may not exist. distance_sq is the distance to the point that the "
             'reference solver found, and need not fall to zero: use "gap", or a problem with a unique minimizer'

@@ -1,13 +1,14 @@
 """The reference solver, which finds the optimum of F for the metric `gap`.
 
-It takes Newton steps with BFGS updates and a line search, or uses L-BFGS if d is large. Sparse problems use Newton-CG,
-which never forms the Hessian. A problem with a nonsmooth term uses FISTA.
+It takes Newton steps with BFGS updates and a line search, or uses L-BFGS if d is large. Sparse problems and the data of sites
+use Newton-CG, which sends no Hessian. A problem with a nonsmooth term uses FISTA.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
@@ -37,9 +38,15 @@ MAX_PROXIMAL_STEPS = 100_000
 KEPT = 0.1
 """The Hessian is updated by BFGS instead of recomputed if a step shrinks the gradient norm by at least this factor."""
 
+NOISE = 1e-8
+"""Large columns that cancel can hide a relative decrease of this size in rounding errors. Then the gradient decides."""
+
+Value = Callable[[Array], tuple[float, Array]]
+HessianAt = Callable[[Array], Callable[[Array], Array]]
+
 
 def optimum(
-    problem: Problem, hood: Neighborhood, tolerance: float = 1e-13, start: Array | None = None
+    problem: Problem, hood: Neighborhood, tolerance: float = 1e-13, start: Array | None = None, is_private: bool = False
 ) -> tuple[Array, float]:
     """Return the minimizer x* of a convex F, shape (d,), and F(x*).
 
@@ -48,6 +55,8 @@ def optimum(
     Args:
         tolerance: The gradient norm ‖∇F‖ at which Newton's method stops.
         start: The starting point, shape (d,). Defaults to zero.
+        is_private: Whether each rank keeps its Hessian, which would reveal the sample of a rare category, and sends
+            only its products with vectors.
     """
     agents = float(hood.graph.n_agents)
     problem = objective(problem)
@@ -62,13 +71,18 @@ def optimum(
         L = hood.sum(problem.constants()[0].sum(dtype=np.float64, keepdims=True))[0] / agents
         x = _fista(value, term, L, x, tolerance)
         return x, value(x)[0] + float(term.value(x[None])[0])
-    if operator := getattr(problem, "hessian_operator", None):
+    operator = getattr(problem, "hessian_operator", None)
+    most_products = MAX_PRODUCTS
+    if operator is None and is_private and problem.d <= NEWTON_LIMIT:
+        operator = partial(_formed_operator, problem)
+        most_products *= 10  # They need no pass over the data.
+    if operator is not None:
 
         def hessian_at(point: Array) -> Callable[[Array], Array]:
             times = operator(point)
             return lambda v: hood.sum(times(v)) / agents
 
-        return _newton_cg(value, hessian_at, x, tolerance)
+        return _newton_cg(value, hessian_at, x, tolerance, most_products)
     if problem.d > NEWTON_LIMIT:
         from scipy.optimize import minimize
 
@@ -76,6 +90,14 @@ def optimum(
         if found.status == ITERATION_LIMIT:
             _warn_of_limit(found.jac)
         return found.x, float(found.fun)
+    return _dense_newton(value, problem, hood, x, tolerance)
+
+
+def _dense_newton(
+    value: Value, problem: Problem, hood: Neighborhood, x: Array, tolerance: float
+) -> tuple[Array, float]:
+    """Minimize by Newton's method with the sum of the ranks' Hessians. Return the minimizer and its value."""
+    agents = float(hood.graph.n_agents)
     f, g = value(x)
     H = None  # It is recomputed only when BFGS updates no longer give fast progress.
     for _ in range(100):
@@ -110,8 +132,15 @@ def optimum(
     return x, f
 
 
-def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: float) -> bool:
-    """Return whether F is seen to curve at its minimizer x in every direction that no kink or bound blocks. COLLECTIVE."""
+def _formed_operator(problem: Problem, point: Array) -> Callable[[Array], Array]:
+    return partial(np.matmul, problem.hessian(point))
+
+
+def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: float, is_private: bool = False) -> bool:
+    """Return whether F is seen to curve at its minimizer x in every direction that no kink or bound blocks. COLLECTIVE.
+
+    With `is_private`, the losses of a single rank must show that.
+    """
     flat = 1e-10 * L
     if mu > flat:
         return True
@@ -122,13 +151,14 @@ def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: floa
     free = np.ones(problem.d, bool)
     if term := problem.nonsmooth_term:
         free = ~np.isin(x, term.box + ([0.0] if term.l1 else []))
-    hessian = hood.sum(objective(problem).hessian(x)) / hood.graph.n_agents
-    return bool((np.linalg.eigvalsh(hessian[np.ix_(free, free)]) > flat).all())
+    hessian = objective(problem).hessian(x)
+    if not is_private:
+        hessian = hood.sum(hessian)
+    curvatures = np.linalg.eigvalsh(hessian[np.ix_(free, free)] / hood.graph.n_agents)
+    return bool(hood.max(np.array([float((curvatures > flat).all())]))[0])
 
 
-def _fista(
-    value: Callable[[Array], tuple[float, Array]], term: Nonsmooth, L: float, x: Array, tolerance: float
-) -> Array:
+def _fista(value: Value, term: Nonsmooth, L: float, x: Array, tolerance: float) -> Array:
     """Accelerated proximal gradient descent, with the restart rule of O'Donoghue and Candès (2015)."""
     if not L > 0:
         raise ProblemError(f'the optimum with {term} needs the smoothness constant: remove "gap" and "distance_sq"')
@@ -153,34 +183,64 @@ def _warn_of_limit(gradient: Array) -> None:
     )
 
 
+class Iterate(NamedTuple):
+    """A point of Newton's method, and the Hessian-vector products that it has taken so far."""
+
+    x: Array
+    value: float
+    gradient_norm: float
+    products: int
+
+
 def _newton_cg(
-    value: Callable[[Array], tuple[float, Array]],
-    hessian_at: Callable[[Array], Callable[[Array], Array]],
-    x: Array,
-    tolerance: float,
+    value: Value, hessian_at: HessianAt, x: Array, tolerance: float, most_products: int
 ) -> tuple[Array, float]:
-    """Algorithm 7.1 of Nocedal, Wright. Numerical optimization. 2006. Raises ProblemError if it does not converge."""
-    f, g = value(x)
-    first, left = float(np.linalg.norm(g)), MAX_PRODUCTS
-    while (norm := float(np.linalg.norm(g))) > tolerance:
-        if left <= 0:
+    """Raises ProblemError if it does not converge."""
+    for point in newton_steps(value, hessian_at, x, tolerance):
+        if point.gradient_norm <= tolerance:
+            break
+        if point.products >= most_products:
             raise ProblemError(
-                f"the optimal value F* was not found in {MAX_PRODUCTS:,} passes over the data: give a larger problem.l2, "
+                f"the optimal value F* was not found in {most_products:,} products with its Hessian: give a larger problem.l2, "
                 'scale the data, or remove "gap" from record.metrics and target'
             )
-        level = max(min(0.1, (norm / first) ** 0.5) * norm, tolerance / 2)
-        step, used = _conjugate_gradients(hessian_at(x), g, level, left)
-        left, slope, t = left - used, float(g @ step), 1.0
+    return point.x, point.value
+
+
+def newton_steps(value: Value, hessian_at: HessianAt, x: Array, tolerance: float) -> Iterator[Iterate]:
+    """Yield x and the iterates of Newton-CG, until rounding prevents further progress.
+
+    It is Algorithm 7.1 of Nocedal, Wright. Numerical optimization. 2006.
+
+    Args:
+        value: Returns the objective and its gradient at a point.
+        hessian_at: Returns the product with the Hessian at a point. That is always the last one that `value` got.
+        tolerance: The gradient norm that the caller wants. No step is solved much more exactly, until it is reached.
+    """
+    f, g = value(x)
+    first = norm = float(np.linalg.norm(g))
+    products = 0
+    yield Iterate(x, f, norm, products)
+    while norm > 0:
+        level = min(0.1, (norm / first) ** 0.5) * norm
+        if norm > tolerance:
+            level = max(level, tolerance / 2)
+        step, used = _conjugate_gradients(hessian_at(x), g, level, MAX_PRODUCTS)
+        products += used
+        slope, t = float(g @ step), 1.0
         while True:
             f_new, g_new = value(x - t * step)
+            has_halved = np.linalg.norm(g_new) <= 0.5 * norm
             rounding = abs(f_new - f) <= 1e-15 * max(1.0, abs(f))
-            if f_new <= f - 1e-4 * t * slope or t < 1e-8 or rounding:
+            is_noise = has_halved and slope <= NOISE * max(1.0, abs(f))
+            if f_new <= f - 1e-4 * t * slope or t < 1e-8 or rounding or is_noise:
                 break
             t /= 2
-        if not np.isfinite(f_new) or ((rounding or t < 1e-8) and np.linalg.norm(g_new) > 0.5 * norm):
-            break
+        if not np.isfinite(f_new) or ((rounding or t < 1e-8) and not has_halved):
+            return
         x, f, g = x - t * step, f_new, g_new
-    return x, f
+        norm = float(np.linalg.norm(g))
+        yield Iterate(x, f, norm, products)
 
 
 def _conjugate_gradients(times: Callable[[Array], Array], b: Array, level: float, most: int) -> tuple[Array, int]:
