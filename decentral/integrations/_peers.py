@@ -70,11 +70,3 @@ def wait_for_all(call: str) -> None:
     with job.named(call):
         for one in job.with_lanes():
             one.collective("save", ANY, lambda: None)
-
-
-def warn_of_own_clipping(peers: Peers, kind: str) -> None:
-    if peers.ranks > 1:
-        peers._training.warn_once(
-            f"{kind} clips each rank's own gradient, which suppresses rare labels more than under DDP. Clip by the 2-norm, "
-            "or keep DDP and use decentral.torch.compress"
-        )

@@ -34,7 +34,7 @@ except ImportError as error:
 import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
-from decentral.integrations._peers import mean_models, wait_for_all, warn_of_own_clipping, wrap_overrides
+from decentral.integrations._peers import mean_models, wait_for_all, wrap_overrides
 from decentral.torch.loop.averaging import average_copy, averaged_copies
 from decentral.torch.loop.optimizer.optimizers import optimized
 from decentral.torch.loop.ranks.job import the_job
@@ -135,7 +135,7 @@ class Accelerator(accelerate.Accelerator):
             self._unjoined = [model for model in self._unjoined if model not in models]
             for peers in self._open_peers:
                 if _trains(optimizer, peers.model):
-                    peers.close(average=True)
+                    peers.close()
                     models.append(peers.model)
             whole = models[0] if len(models) == 1 else torch.nn.ModuleList(models)
             self.all_peers = [*self._open_peers, decentral.torch.join(whole, optimizer, **self._join_arguments)]
@@ -168,15 +168,7 @@ class Accelerator(accelerate.Accelerator):
         if self._open_peers and norm_type == 2:
             self.unscale_gradients()
             return self._open_peers[0].clip_grad_norm_(parameters, max_norm, wait=wait)
-        if self._open_peers:
-            warn_of_own_clipping(self._open_peers[0], f"norm_type={norm_type}")
         return super().clip_grad_norm_(parameters, max_norm, norm_type)
-
-    def clip_grad_value_(self, parameters: Any, clip_value: float) -> None:
-        """Clip the entries of this rank's gradients, and warn that they are not those of the mean gradient."""
-        if self._open_peers:
-            warn_of_own_clipping(self._open_peers[0], "clip_grad_value_")
-        super().clip_grad_value_(parameters, clip_value)
 
     def join_uneven_inputs(self, *args: Any, **kwargs: Any) -> Any:
         """Call Accelerate's method of this name, which is supported only on a single rank.
@@ -213,7 +205,7 @@ class Accelerator(accelerate.Accelerator):
         closing = self._open_peers
         for peers in closing:
             with the_job().named(f"accelerator.{method}"):
-                peers.close(average=True)
+                peers.close()
             self._unjoined.append(peers.model)
         joined = {module for peers in closing for module in peers.model.modules()}
         for model in self._models:

@@ -32,7 +32,7 @@ from torch.utils._pytree import tree_leaves
 
 from decentral.integrations import _lightning_files as files
 from decentral.integrations._lightning_cluster import LauncherEnvironment
-from decentral.integrations._peers import TERMINATED, check_options, mean_models, warn_of_own_clipping
+from decentral.integrations._peers import TERMINATED, check_options, mean_models
 from decentral.torch.loop.averaging import average_copy, averaged_copies
 from decentral.torch.loop.choice.options import Options
 from decentral.torch.loop.peers import Peers, join
@@ -192,8 +192,6 @@ class DecentralStrategy(DDPStrategy):
             self._peers._training.hooks.ranks_skip_together = True  # See `optimizer_step`.
             trainer._checkpoint_connector.dump_checkpoint = self._dump_checkpoint
             if self.world_size > 1:
-                self._intercept(self.precision_plugin, "clip_grad_by_norm", self._clip_by_norm)
-                self._intercept(self.precision_plugin, "clip_grad_by_value", self._clip_by_value)
                 for callback in trainer.checkpoint_callbacks:
                     self._intercept(callback, "_save_checkpoint", self._save_mean_model)
 
@@ -202,13 +200,6 @@ class DecentralStrategy(DDPStrategy):
         if hasattr(owner, name) and name not in vars(owner):
             setattr(owner, name, partial(replacement, getattr(owner, name)))
             self._replaced_methods.callback(delattr, owner, name)
-
-    def _clip_by_norm(self, original: Any, optimizer: Any, clip_val: float) -> None:
-        self.peers.clip_grad_norm_(self.precision_plugin.main_params(optimizer), clip_val, wait=False)
-
-    def _clip_by_value(self, original: Any, optimizer: Any, clip_val: float) -> None:
-        warn_of_own_clipping(self.peers, 'gradient_clip_algorithm="value"')
-        original(optimizer, clip_val)
 
     def on_exception(self, exception: BaseException) -> None:
         if isinstance(exception, SystemExit) and type(exception).__name__ == "SIGTERMException":
@@ -222,7 +213,7 @@ class DecentralStrategy(DDPStrategy):
             self._trainer.callbacks = [other for other in self._trainer.callbacks if other is not self._callback]
             self.on_validation_end()
             if not self._interrupted:
-                self.peers.close(average=True)
+                self.peers.close()
         super().teardown()
 
     @property

@@ -122,10 +122,7 @@ class PeersMixin(_Base):
 
     def _clip_grad_norm(self, model: Any) -> Any:
         self._share_overflow()
-        if (peers := self._open_peers) is None:
-            return super()._clip_grad_norm(model)
-        self.accelerator.unscale_gradients()
-        return peers.clip_grad_norm_(model.parameters(), self.args.max_grad_norm, wait=False)
+        return super()._clip_grad_norm(model)
 
     def _get_grad_norm(self, model: Any, grad_norm: Any = None) -> Any:
         if grad_norm is None:  # there is no clipping
@@ -146,7 +143,7 @@ class PeersMixin(_Base):
 
     def _close(self) -> None:
         if (peers := self._open_peers) is not None:
-            peers.close(average=True)
+            peers.close()
 
     def log(self, logs: dict[str, float], *args: Any, **kwargs: Any) -> None:
         """Log as `transformers.Trainer` does, with `peers.metrics()` beside the training loss."""
@@ -254,7 +251,7 @@ class _SaveAtSigterm(transformers.TrainerCallback):
         trainer = self._stock.trainer
         if trainer.peers.mean(self._stock.jit_manager.is_checkpoint_requested):
             trainer._save_checkpoint(trainer.model, trial=None)
-            trainer.peers.close()
+            trainer.peers.close(average=False)
             raise SystemExit(TERMINATED)
 
     def on_train_end(self, args: Any, state: Any, control: Any, **kwargs: Any) -> None:

@@ -267,6 +267,9 @@ def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, 
     if not unequal:
         return
     counted = [rank for rank, its_counts in enumerate(ranks.all_gather(counts)) if its_counts]
+    if not counted:  # The last ranks that trained have died.
+        counted = list(range(ranks.size))
+        counts = True
     for t in unequal:
         for part in chunks(t, write):
             if part.is_floating_point():

@@ -45,7 +45,7 @@ for step in range(peers.resume("runs/fsdp/state", optimizer), args.steps):
         if peers.rank == 0:
             print(f"step {step + 1}: loss {mean_loss:.3f}")
 
-peers.close(average=True)
+peers.close()
 if peers.agent == 0:  # each of its ranks writes a shard
     dcp.save(model.state_dict(), checkpoint_id="runs/fsdp/mean", process_group=mesh["shard"].get_group())
 torch.distributed.barrier()

@@ -35,5 +35,5 @@ for step in range(first + 1, STEPS + 1):
             print(f"step {step}: test accuracy on each site's digits", *accuracies, flush=True)
         peers.save("state", optimizer, done=step)
 
-peers.close(average=True)
+peers.close()
 torch.save(model.state_dict(), "model.pt")

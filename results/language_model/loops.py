@@ -82,7 +82,7 @@ class Joined:
         peers = decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys)
         self.mean_model = partial(peers.average, stale=True)
         self.save = peers.save
-        self.close = partial(peers.close, average=True)
+        self.close = peers.close
 
 
 @dataclass(frozen=True)

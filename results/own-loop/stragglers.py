@@ -84,7 +84,7 @@ def train(comm: Any, variant: str, trouble: Trouble, text: Any, steps: int) -> l
         if (step + 1) * POINTS // steps > len(copies):
             copies.append((step + 1, time.perf_counter() - start, parameters_to_vector(model.parameters()).detach()))
     if peers is not None:
-        peers.close()
+        peers.close(average=False)
 
     held_out = np.linspace(0, len(text.test[0]) - 1, HELD_OUT).astype(int)
     x, y = (torch.from_numpy(rows[held_out]).long() for rows in text.test)

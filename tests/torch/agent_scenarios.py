@@ -113,7 +113,7 @@ def check_training(make, folder):
     train(model, optimizer, range(25, 30))
     end = whole(model)
     own_loss = loss_on_all_data(model)
-    peers.close(average=True)
+    peers.close()
 
     together = loss_of_all_reduce(range(RANKS))
     alone = loss_of_all_reduce([0, 1])

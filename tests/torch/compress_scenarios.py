@@ -221,51 +221,92 @@ def by_hand(model):
     return model
 
 
+def error_of(ours, plain):
+    assert_same_bits([p.grad for p in ours.parameters()], None)
+    return ((ours.module.weight.grad - plain.module.weight.grad).norm() / plain.module.weight.grad.norm()).item()
+
+
 def accumulation_without_no_sync():
     """It begins after ordinary steps, which zero the gradients between the forward and the backward pass."""
-    for register, in_place in (compress, False), (by_hand, True):
-        model = register(wrapped(None, gradient_as_bucket_view=in_place))
-        for step in range(4):
-            loss = loss_of(model, step)
-            model.zero_grad(set_to_none=not in_place)
-            loss.backward()
-        with pytest.warns(RunWarning, match="no_sync") as said:
-            for step in range(31 if in_place else 3):
-                loss_of(model, step).backward()
-        assert len(said) == 1
+    for register, in_place, dtype in (compress, False, torch.float32), (by_hand, True, torch.bfloat16):
+        layer = nn.Linear(64, 64).to(dtype)
+        models = register(wrapped(None, layer, gradient_as_bucket_view=in_place)), wrapped(None, layer)
+        torch.manual_seed(RANK)
+        errors = []
+        for passes in 1, 1, 1, 1, 30, 30, 1:
+            batches = torch.randn(passes, 2, 8, 64, dtype=dtype)
+            for model in models:
+                for number, (x, y) in enumerate(batches):
+                    loss = (model(x) * y).sum()
+                    if number == 0:
+                        model.zero_grad(set_to_none=not in_place)
+                    loss.backward()
+            errors.append(error_of(*models))
+        if in_place:  # Only every 31st pass is checked.
+            assert errors.pop(4) > 2 * errors[0]
+        assert max(errors) < 1.2 * errors[0], errors
+
+
+def accumulation_with_unused_parameters_and_an_overflow():
+    def backward(model, step):
+        for number in range(12):
+            overflow = model.module.hidden.weight[3, 5] * float("inf") if step == 1 and number == 5 else 0
+            (loss_of(model, number, skip=(RANK + number) % 3 == 0) + overflow).backward()
+        if step == 1:
+            assert not model.module.hidden.weight.grad.isfinite().all()
+            model.zero_grad()
+            loss_of(model, 0).backward()
+
+    ours = compare(None, backward=backward, find_unused_parameters=True)
+    assert not ours.module.embedding.weight.grad[40:].any()
 
 
 def masks():
-    mask = torch.rand(24, 12, 2, 2, generator=torch.Generator().manual_seed(0)) < 0.3
-    for exclude in [], ["conv*"], ["convolution"]:
-        model = compress(wrapped(None), exclude=exclude)
-        optimizer = torch.optim.SGD(model.parameters(), 0.1)
-        train(model, optimizer, range(3))
-        weight = model.module.convolution.weight
-        weight.register_hook(lambda gradient: gradient * mask)
-        before = weight.detach().clone()
-        with warnings.catch_warnings(record=True) as said:
-            warnings.simplefilter("always")
-            train(model, optimizer, range(2))
-        assert sum('zeros in the gradients of "convolution.weight",' in str(w.message) for w in said) == (not exclude)
-        assert torch.equal(weight != before, mask) == bool(exclude)
+    """The hook exists from the start, and begins to prune after the first checks."""
+    wanted = torch.rand(24, 12, 2, 2, generator=torch.Generator().manual_seed(0)) < 0.3
+    mask = torch.ones_like(wanted)
+    models = compress(wrapped(None)), wrapped(None)
+    for model in models:
+        model.module.convolution.weight.register_hook(lambda gradient: gradient * mask)
+    for step in range(8):
+        if step == 5:
+            mask.copy_(wanted)
+        for model in models:
+            model.zero_grad()
+            for number in range(1 + step // 6):
+                loss_of(model, step + number).backward()
+        assert_like_ddp(*models, None)
+        assert torch.equal(models[0].module.convolution.weight.grad != 0, mask)
 
     pruned = network().to(memory_format=torch.channels_last)
     layer = pruned.convolution
     layer.weight.data *= mask
     layer.forward = lambda x: nn.functional.conv2d(x, layer.weight * mask, layer.bias)
     model = compress(DistributedDataParallel(pruned))
-    with pytest.warns(RunWarning, match="exclude="):
-        loss_of(model, 0).backward()
+    train(model, torch.optim.AdamW(model.parameters()), range(3))
+    assert torch.equal(layer.weight != 0, mask)
+
+
+def a_mask_of_one_rank_hides_nothing_of_the_others():
+    mask = torch.rand(70, 24, generator=torch.Generator().manual_seed(0)) < 0.3
+    models = compress(wrapped(None)), wrapped(None)
+    for step in range(33):
+        for model in models:
+            if step == 4 and RANK == 0:
+                model.module.hidden.weight.register_hook(lambda gradient: gradient * mask)
+            model.zero_grad()
+            loss_of(model, step).backward()
+    assert_like_ddp(*models, None)
 
 
 def the_zeros_of_relu_are_no_mask():
     layers = nn.Sequential(nn.ReLU(), nn.Linear(40, 40), nn.ReLU(), nn.Linear(40, 40), nn.ReLU())
     nn.init.eye_(layers[1].weight)
     model = compress(wrapped(None, layers))
-    with warnings.catch_warnings(record=True) as said:
+    for _ in range(3):
+        model.zero_grad(set_to_none=False)
         model(torch.randn(3, 40)).sum().backward()
-    assert not said
+    assert not any(history.agreed for history in model.compression_state._histories.values())
 
 
 def a_static_graph_with_several_buckets():
@@ -321,6 +362,7 @@ def several_nodes():
             compare(None, network().bfloat16())
             an_overflow_on_one_rank(None)
             uneven_inputs(None)
+            masks()
             model = compress(wrapped(None, nn.Linear(512, 512)))
             with mock.patch.object(dist, "all_to_all_single", wraps=dist.all_to_all_single) as spy:
                 model(torch.randn(4, 512)).square().sum().backward()
@@ -425,7 +467,9 @@ SCENARIOS = [
 ]
 ON_ALL_RANKS = [
     accumulation_without_no_sync,
+    accumulation_with_unused_parameters_and_an_overflow,
     masks,
+    a_mask_of_one_rank_hides_nothing_of_the_others,
     the_zeros_of_relu_are_no_mask,
     a_static_graph_with_several_buckets,
     copies,

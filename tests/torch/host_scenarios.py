@@ -118,7 +118,7 @@ def story(loop, keys, ranks, folder=None):
     sent = peers.mean(peers.metrics()["bytes_sent"])
     if folder:
         peers.save(folder, optimizer)
-        peers.close()
+        peers.close(average=False)
         model, optimizer, peers = begin()
         peers.resume(folder, optimizer)
     loop.train(model, optimizer, range(7, 11), ranks, peers.clip_grad_norm_)
@@ -126,7 +126,7 @@ def story(loop, keys, ranks, folder=None):
     model.load_state_dict(mean.state_dict())
     loop.train(model, optimizer, range(11, 14), ranks, peers.clip_grad_norm_)
     seen.append(row(model))
-    peers.close(average=True)
+    peers.close()
     return torch.cat([*seen, row(model)]), sent
 
 
@@ -182,6 +182,7 @@ def ddp_on_a_subgroup_divides_its_bytes():
                 peers.load_state_dict(state)
                 Loop().train(model, optimizer, range(3, 8), [RANK], None)
                 sent.append(peers.mean(peers.metrics()["bytes_sent"]))
+                peers.close(average=False)
             ends.append(row(model))
         assert torch.equal(*ends), keys
         assert sent[1] < 0.7 * sent[0], (keys, sent)

@@ -131,7 +131,7 @@ class Run:
         state = self._inspect()
         trace = [*self.record.trace, {key: state[key] for key in ("model", "optimizers")}, duals(self.peers)]
         own = row(self.model)
-        self.peers.close(average=True)
+        self.peers.close()
         self._note_export(own, self.model)
         if self.saved is not None:
             self._resume()
@@ -417,7 +417,7 @@ class Run:
     def _resume(self) -> None:
         assert self.saved is not None
         with self._same_weights():
-            self.peers.close()
+            self.peers.close(average=False)
         self._join(seed=1)
         done = self.peers.resume(self.folder, *self.optimizers, self.attachment, self.ema)
         if done != self.saved.done:

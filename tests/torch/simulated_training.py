@@ -170,6 +170,9 @@ class SimulatedTraining(Training):
     def connect(self):
         self.engine = SimulatedEngine(self)
 
+    def average(self):
+        self.ranks.all_gather(self.sources)
+
     def step(self):
         self.prepare(None)
         self.has_news = True

@@ -76,6 +76,7 @@ def train(disk, keys, end, allow_missing, killed):
         if disk in killed:
             stack.enter_context(mock.patch.object(storage, "write", side_effect=ConfigError("killed")))
         peers.save(disk, *others, done=end)
+        peers.close(average=False)
     return seen | {"end": model.bias.tolist(), "saved_batches": others[2].state["batches"]}
 
 

@@ -54,6 +54,7 @@ def test_frozen_weights_are_saved_once_and_restored(shared, is_shared):
         model.base.data += 1
         peers.save(folder, optimizer, done=3)
         assert size(folder) < 1.2 * BASE_BYTES
+        peers.close(average=False)
     other, optimizer, peers = begin(seeded(Adapted, seed=1))
     with peers:
         assert peers.resume(folder, optimizer) == 3 and torch.equal(row(other), row(model))
@@ -64,11 +65,13 @@ def test_frozen_weights_are_left_out_on_request(shared, capfd):
     with peers:
         train(model, optimizer, 2)
         peers.save(shared, optimizer, frozen=False)
+        peers.close(average=False)
     assert size(shared) < 0.2 * BASE_BYTES
     for seed in 0, 1:
         other, optimizer, peers = begin(seeded(Adapted, seed))
         with peers:
             peers.resume(shared, optimizer)
+            peers.close(average=False)
         assert torch.equal(row(other.adapter), row(model.adapter))
         said = warnings(capfd)
         assert len(said) == (seed == 1 and RANK == 0) and all('"base" has other values' in line for line in said)
@@ -117,7 +120,7 @@ def test_averaged_puts_the_mean_into_the_model_and_does_not_disturb_training():
         train(model, optimizer, 6, 3)
         ends.append(torch.cat([row(model), model.norm.running_var]))
         mean = peers.average()
-        peers.close(average=True)
+        peers.close()
         assert torch.equal(row(model), row(mean))
     assert torch.equal(*ends)
 

@@ -108,11 +108,12 @@ def test_published_lt_admm_cc_is_form_a_with_an_optimizer_too(rank):
     def trained(**keys):
         model = model_of()
         optimizer = torch.optim.SGD(model.parameters(), 0.1)
-        with decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys):
+        with decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys) as peers:
             for step in range(20):
                 pull(model, rank, step)
                 optimizer.step()
             return row(model)
+            peers.close(average=False)
 
     published = trained(published=True)
     np.testing.assert_array_equal(published, trained(form="A"))
@@ -190,6 +191,7 @@ def test_a_loader_that_ends_earlier_stops_nobody(name: str, rank: int) -> None:
         for step in range(10 - 3 * (rank % 2)):
             pull(model, rank, step)
             peers.step()
+        peers.close(average=False)
     assert peers.steps == 2 * (5 + 4 * (RANKS - 1)) + 10
     alone = model_of()
     optimizer = torch.optim.SGD(alone.parameters(), lr=0.05)
@@ -272,6 +274,7 @@ def test_an_optimizer_makes_the_steps(every: int) -> None:
                 optimizer.step()
                 schedule.step()
             peers.step()
+        peers.close(average=False)
     np.testing.assert_allclose(row(models[0]), row(models[1]), rtol=1e-12, atol=1e-14)
 
 
@@ -322,6 +325,7 @@ def test_what_the_script_changes_between_steps_is_kept() -> None:
             model[0].weight.data.clamp_(-0.01, 0.01)
         model(torch.zeros(1, 5).double()).sum().backward()  # without a gradient for this weight
         peers.step()
+        peers.close(average=False)
     assert model[0].weight.abs().max() <= 0.01 + 1e-12
 
 

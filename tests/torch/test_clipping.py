@@ -37,6 +37,7 @@ def test_the_norm_is_that_of_the_mean_gradient(pattern, dtype):
     with begin(model)[1] as peers:
         norm = peers.clip_grad_norm_(model.parameters(), 2.0).item()
         assert peers.metrics()["bytes_sent"] > 4000
+        peers.close(average=False)
     assert norm == pytest.approx(exact, rel=0.07)  # three standard errors
     assert Ranks.start().all_gather(norm) == [norm] * RANKS
     torch.testing.assert_close(model[0].grad, gradient(RANK) * (2 / norm))
@@ -206,7 +207,7 @@ def test_a_rank_that_overflows_alone_still_exchanges(keys, clips):
             scaler.update()
             assert peers.steps == step + 1
             Ranks.start().all_gather(None)
-        peers.close(average=True)
+        peers.close()
         ends.append(row(model))
     assert ends[0].dist(ends[1]) < 0.01 * ends[0].dist(row(seeded()))
 

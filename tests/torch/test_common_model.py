@@ -63,7 +63,7 @@ def test_an_export_has_the_last_steps_for_the_bytes_of_a_cycle(kind):
     with mock.patch.object(tensors, "total", side_effect=AssertionError):
         exported = row(peers.average())
         sent.append(peers.metrics()["bytes_sent"])
-        peers.close(average=True)
+        peers.close()
     assert torch.equal(row(model), exported)
     assert exported.dist(mean) < 0.55 * stale.dist(mean)
     assert 0.5 < (sent[2] - sent[1]) / (sent[1] - sent[0]) < 1.2
@@ -93,7 +93,7 @@ def test_old_rows_of_an_embedding_end_as_in_plain_training(exchange, is_masked, 
         if not is_masked:
             model.weight.data[:17] = expected
     assert (model.weight[17] - start[17]).mean() < -0.01
-    peers.close(average=True)
+    peers.close()
     rounding = 2e-7 * (exchange == "neighbors")
     torch.testing.assert_close(model.weight[:17], expected, rtol=rounding, atol=0)
 
@@ -104,6 +104,7 @@ def test_each_copy_of_many_tensors_has_targets_of_one_type():
     optimizer, peers = joined(model, **MEAN | {"parts": 1})
     with mock.patch.object(torch, "_foreach_copy_", wraps=torch._foreach_copy_) as copy, peers:
         train(model, optimizer, 2, loss=lambda _: (RANK * model[0] * model[1]).sum())
+        peers.close(average=False)
     assert {len({t.dtype for t in call.args[0]}) for call in copy.call_args_list} == {1}
 
 
@@ -126,6 +127,7 @@ def test_a_state_continues_from_the_mean_model_with_other_keys(keys, shared):
     with peers:
         train(model, optimizer, 11)
         peers.save(shared, optimizer, done=11)
+        peers.close(average=False)
     expected = mean_of_ranks(model)
     model = seeded(seed=1)
     optimizer, peers = joined(model, **MEAN | keys)
@@ -199,6 +201,6 @@ def test_an_export_stays_within_the_bounds_that_all_ranks_keep():
         train(model, optimizer, step + 1, step, loss=lambda step: model[0] @ (batch(step, (1024,)) - RANK))
         model[0].data.clamp_(8 / 32, 9 / 32)
     copy = peers.average()
-    peers.close(average=True)
+    peers.close()
     for exported in model, copy:
         assert exported[0].min() >= 8 / 32 and exported[0].max() <= 9 / 32

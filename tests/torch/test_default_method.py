@@ -143,10 +143,11 @@ def test_sorted_data_lead_to_the_optimum_of_all_reduce(name):
         for _ in range(2):
             (sign * model() / 2).backward()
 
-    with decentral.torch.join(model, optimizer, **OTHER_KEYS.get(name, {})):
+    with decentral.torch.join(model, optimizer, **OTHER_KEYS.get(name, {})) as peers:
         for _ in range(300):
             optimizer.step(closure)
             schedule.step()
+        peers.close(average=False)
     np.testing.assert_allclose(row(model), optimum(optimizer.defaults["weight_decay"]), atol=0.1)
 
 
@@ -158,6 +159,7 @@ def test_a_warm_restart_after_a_vanishing_learning_rate():
         for lr in [0.05] * 5 + [1e-9] * 3 + [0.0] * 2 + [0.05] * 5:
             optimizer.param_groups[0]["lr"] = lr
             train(model, optimizer, 1, loss=lambda _: model())
+        peers.close(average=False)
     assert row(model).abs().max() < RANKS
 
 
@@ -192,6 +194,7 @@ def test_a_layer_waits_for_its_own_buckets_and_the_bits_are_those_without_overla
         with peers:
             train(model, optimizer, 4)
             finished.append(applied_buckets(engine))
+            peers.close(average=False)
         ends.append(row(model))
     assert finished == [9, 5, 5, 5, 0] + [9] * 5  # 5 of the 9 buckets are of the first layer
     assert torch.equal(*ends)
@@ -226,6 +229,7 @@ def test_no_gradient_is_stale_where_hooks_do_not_run(how):
         with peers:
             train(model, optimizer, 4, loss=lambda step, forward=forward: forward(batch(step)).square().mean())
             mean = peers.average()
+            peers.close(average=False)
         ends.append(row(model))
         torch.compiler.reset()
     assert torch.equal(*ends)
@@ -242,6 +246,7 @@ def test_state_dicts_and_copies_after_a_step():
         train(model, optimizer, 2)
         deepcopy(model)(batch(0))
         saved = deepcopy(model.state_dict())
+        peers.close(average=False)
     assert all(torch.equal(saved[name], t) for name, t in model.state_dict().items())
     assert not model._forward_pre_hooks and not optimizer._optimizer_step_post_hooks
 
@@ -263,6 +268,7 @@ def test_weights_that_are_swapped_in_for_an_evaluation_are_not_mixed():
                 for p, kept in zip(model.parameters(), own, strict=True):
                     p.data.copy_(kept)
             assert torch.func.vmap(torch.func.jacrev(model))(batch(0)).shape == (8, 3, 4)
+            peers.close(average=False)
         ends.append(row(model))
     assert torch.equal(*ends)
 
@@ -275,6 +281,7 @@ def quadratic_end(model, steps, **keys):
     optimizer, peers = joined(model, torch.optim.SGD, lr=0.02, **keys)
     with peers:
         steps(optimizer, peers)
+        peers.close(average=False)
     return row(model)
 
 
@@ -295,6 +302,7 @@ def test_other_optimizers_of_the_model_are_corrected_too(how):
             model().backward()
             for optimizer in (first, second) if "part" in how else (second,):
                 optimizer.step()
+        peers.close(average=False)
     assert peers.steps - before == 80
     np.testing.assert_allclose(row(model), optimum(), atol=0.15)
 
@@ -312,6 +320,7 @@ def test_a_parameter_that_some_ranks_use_rarely_gets_zero_gradients():
             optimizer.step()
             assert model[1].grad is None and (RANK == 0 or step % 4 == 0 or model[0].grad is None)
         mean = peers.average()
+        peers.close(average=False)
     for weights in model[0], mean[0]:
         np.testing.assert_allclose(weights.detach(), np.arange(RANKS).sum() / (3 + RANKS), atol=0.05)
     assert torch.equal(mean[1], torch.ones(3))
@@ -438,14 +447,6 @@ def test_join_says_once_what_to_expect(optimizer, keys, said, capfd):
 
 
 @pytest.mark.mpi
-def test_an_optimizer_that_join_was_not_given_gets_a_warning(capfd):
-    model = seeded()
-    with decentral.torch.join(model):
-        train(model, torch.optim.SGD(model.parameters(), lr=0.01), 3)
-    assert capfd.readouterr().err.count("join was not given it") == (RANK == 0)
-
-
-@pytest.mark.mpi
 def test_another_optimizer_is_mixed():
     model = seeded()
     optimizer, peers = joined(model, torch.optim.Adagrad, lr=0.01)
@@ -467,7 +468,7 @@ def test_numbers_for_a_log():
         mean, tensor = peers.mean(RANK), peers.mean(torch.full((2,), float(RANK)))
         numbers, degree = peers.metrics(), peers.hood.m
     assert mean == (RANKS - 1) / 2 and torch.equal(tensor, torch.full((2,), mean))
-    codes, gains, status = 8 * 136 + 8, 9 * (16 + 4) + 4 * 4, 2112  # eight whole blocks and a bias, each with a header
+    codes, gains, status = 8 * 136 + 8, 9 * (16 + 4) + 4 * 4, 2116  # eight whole blocks and a bias, each with a header
     assert numbers["bytes_sent"] == 5 * degree * (codes + gains + status)
     assert numbers["seconds_waited"] > 0 and 1e-3 < numbers["disagreement"] < 0.3
 
@@ -483,7 +484,7 @@ def test_pairs_count_their_bytes_with_checksums_and_repairs(monkeypatch):
     sizes.clear()  # after an elastic training in this process, join itself uses the mailbox
     with peers:
         train(model, optimizer, 6)
-        statuses, without_repairs = 6 * peers.hood.m * 2112, peers.hood.vectors * 9 * 136
+        statuses, without_repairs = 6 * peers.hood.m * 2116, peers.hood.vectors * 9 * 136
         assert peers.metrics()["bytes_sent"] - statuses == peers.hood.wire_bytes == sum(sizes) > without_repairs
 
 

@@ -166,7 +166,7 @@ def bits(counts, **keys):
     for epoch in range(3):
         run.train(counts[name])
         run.mean()
-    run.peers.close()
+    run.peers.close(average=False)
     return run.model[0].tolist()
 
 same = {}
@@ -217,11 +217,11 @@ for method in {}, {"algorithm": "primal-dual"}:
     saved.train(7)
     saved.peers.save(folder, saved.optimizer, done=7)
     saved.train(7)
-    saved.peers.close()
+    saved.peers.close(average=False)
     run = Run(on_loss="continue", adam=True)
     done = run.peers.resume(folder, run.optimizer)
     run.train(7)
-    run.peers.close()
+    run.peers.close(average=False)
     show(folder, done=done, same=torch.equal(run.model[0], saved.model[0]))
 
 # Rank 0 hangs before its first step, misses some calls, and wakes with a useless model.

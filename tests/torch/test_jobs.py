@@ -84,6 +84,31 @@ def test_under_a_bare_mpirun_the_others_say_so_and_finish():
     assert err == ["decentral: rank 1 has ended its script, and the other ranks continue without it"]
 
 
+@pytest.mark.parametrize("keys", ["exchange='mean'", "on_loss='continue'"])
+@pytest.mark.warm
+def test_closing_needs_no_call_of_ranks_that_have_ended(keys):
+    """Rank 2 ends long before the others. Rank 1 ends with rank 0, and so counts in the mean."""
+    script = f"""
+begin({keys})
+for _ in range(5 if rank() == 2 else 200):
+    step()
+if rank() == 1:
+    model.weight.data += 2
+if rank() == 0:
+    peers.close()
+    show(weight=model.weight.item())
+"""
+    status, shown, _ = run(3, script)
+    assert status == 0 and shown == [{"weight": pytest.approx(5 + 1, abs=0.05)}]
+
+
+@pytest.mark.warm
+def test_no_mean_is_taken_with_a_rank_that_has_failed():
+    script = "begin()\nwith peers:\n    step()\n    if rank(): sys.exit(4)\nshow(done=1)"
+    status, shown, err = run(2, script, launch=True)
+    assert status == 1 and not shown and err == ["decentral: rank 1 exited with an error, which ends all ranks"]
+
+
 @pytest.mark.warm
 def test_an_error_between_two_trainings_ends_the_job():
     status, _, err = run(2, "begin()\npeers.close()\nif rank(): sys.exit(4)\ntime.sleep(200)", launch=True)
@@ -203,6 +228,27 @@ show(rank=peers.rank, ranks=peers.ranks, mean=mean, own=model.weight.item())
     assert shown == [{"rank": rank, "ranks": 2, "mean": optimum, "own": optimum} for rank in (0, 1)], found.stderr
     assert "rank 0 was lost; the other 3 go on" in found.stderr and "rank 2 was lost; the other 2 go on" in found.stderr
     assert len(list(Path("state").glob("*of2.pt"))) == 2
+
+
+@pytest.mark.parametrize("method", ["pairs", "lead"])
+@pytest.mark.warm
+def test_closing_averages_the_survivors(method):
+    """Rank 2 dies while the others wait for it in close."""
+    if "Open MPI) 5" not in subprocess.check_output([MPIRUN, "--version"], text=True):
+        pytest.skip("needs Open MPI 5")
+    script = f"""
+begin(algorithm="{method}", on_loss="continue")
+with peers:
+    for k in range(4):
+        step()
+    peers.mean(0)
+    model.weight.data.fill_(rank())
+    if rank() == 2:
+        time.sleep(0.3)
+        os.kill(os.getpid(), signal.SIGKILL)
+show(weight=model.weight.item())
+"""
+    assert run(3, script, launch=True)[1] == [{"weight": 0.5}] * 2
 
 
 PEAK_MEMORY = """

@@ -114,6 +114,7 @@ def test_bfloat16_learns_what_float32_learns():
             for step in range(100):
                 train(model, optimizer, step + 1, step)
                 schedule.step()
+            peers.close(average=False)
         return loss_on_all_data(model)
 
     half = own_loss(torch.bfloat16)
@@ -172,6 +173,7 @@ def test_parameters_may_get_other_memory(join):
                 for p in model.parameters() if moving else ():
                     p.data = p.data.clone() if step % 2 or p.dim() == 1 else p.data.T.contiguous().T
                 train(model, optimizer, step + 1, step)
+            peers.close(average=False)
         ends.append(row(model))
     assert (ends[0] - ends[1]).abs().median() < 1e-6  # a product with a transposed matrix rounds differently
 
@@ -183,6 +185,7 @@ def test_sparse_gradients(join):
         optimizer, peers = join(model, torch.optim.SGD, lr=0.125)
         with peers:
             train(model, optimizer, 5, loss=lambda step, model=model: model(torch.tensor([RANK % 8, 8])).square().sum())
+            peers.close(average=False)
         ends.append(row(model))
     np.testing.assert_allclose(*ends, atol=1e-6)
 
@@ -209,6 +212,7 @@ def test_weight_and_spectral_norm(join, home, norm):
             model(batch(0))
         model.kept = {"losses": [model[0].bias.sum()]}
         mean, corrected = peers.average(), bool(duals(peers))
+        peers.close(average=False)
     np.testing.assert_allclose(
         mean(batch(0)).detach(), model.eval()(batch(0)).detach(), atol=0.05 if corrected else 0.5
     )
@@ -229,6 +233,7 @@ def test_a_subclass_of_an_optimizer_and_a_scaler_make_one_step_each():
                 scaler.scale(model(batch(step).double()).square().mean()).backward()
                 scaler.step(optimizer)
                 scaler.update()
+            peers.close(average=False)
         assert peers.steps == 4
         ends.append(row(model))
     assert torch.equal(ends[0], ends[1]) and (ends[0] - ends[2]).abs().median() < 1e-9
@@ -253,6 +258,7 @@ def staged(join, folder, steps, save_at=None):
             if step + 1 == save_at:
                 peers.save(folder, optimizer, done=step + 1)
         apart = distance(model[0], type("Part", (), {"average": lambda: peers.average()[0], "hood": peers.hood}))
+        peers.close(average=False)
     return row(model), apart / (model[0].weight - start).abs().max().item()
 
 
@@ -350,6 +356,7 @@ def test_weights_that_all_ranks_load_after_join(join):
             peers.mean(0)
             model.load_state_dict(seeded(seed=2).state_dict())
             train(model, optimizer, 3)
+            peers.close(average=False)
         ends.append(row(model))
     assert torch.equal(*ends)
 
@@ -401,7 +408,7 @@ def test_two_models_with_uneven_data(methods):
         for model, (optimizer, _) in zip(models, pairs, strict=True):
             train(model, optimizer, step + 1, step)
     for _, peers in pairs:
-        peers.close()
+        peers.close(average=False)
     assert max(map(spread, models)) < 0.5 * spread_without_exchanges(6 * RANK + 8)
 
 
@@ -415,7 +422,7 @@ def test_two_models_of_which_one_rank_skips_a_step(join, skipped):
             if (RANK, step, k) != (1, 2, skipped):
                 train(model, optimizer, step + 1, step)
     for _, peers in pairs:
-        peers.close()
+        peers.close(average=False)
         assert 8 <= peers.steps <= 9
     assert max(map(spread, models)) < 0.5 * spread_without_exchanges(8)
 
@@ -430,7 +437,7 @@ def test_finished_trainings_are_freed(join, closing):
         dual = next((dual.value for _, dual in peers._training.correction.all()), None)
         state = engine.rounds.state.x if dual is None else dual
         if closing:
-            peers.close()
+            peers.close(average=False)
         return [weakref.ref(one) for one in (model, model[0].weight, engine, state)]
 
     first = fold()
@@ -449,6 +456,7 @@ def test_a_device_that_cupy_does_not_serve_goes_by_way_of_the_cpu(monkeypatch, c
             optimizer, peers = joined(model, kind)
             with peers:
                 train(model, optimizer, 3)
+                peers.close(average=False)
             ends.append(row(model))
     assert torch.equal(torch.cat(ends[:2]), torch.cat(ends[2:]))
     assert capfd.readouterr().err.count("to the CPU in each step") == 2 * (RANK == 0)

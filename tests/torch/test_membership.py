@@ -156,7 +156,7 @@ class Simulation:
                 if (step + 1) % schedule.steps == 0:
                     self._average(trainings, step // schedule.steps)
         for training in trainings:
-            Peers(training).close()
+            Peers(training).close(average=training.number % 2 == 0)
         trainings[0].job._close_all()
         roster = trainings[0].roster
         roster.broadcast(roster.hanging())  # as in `ending.end`

@@ -27,7 +27,7 @@ def test_join_sends_only_the_weights_that_differ(long_calls):
     if RANK == 1:
         model[1].weight.data[7, 5] += 1e-6
     _, peers = joined(model)
-    peers.close()
+    peers.close(average=False)
     assert torch.equal(model[1].weight, expected)
     assert long_calls == [("Bcast", expected.nbytes)] or RANKS == 1
 
@@ -41,5 +41,6 @@ def test_a_mean_between_hosts_goes_by_columns(long_calls, monkeypatch, hosts):
         monkeypatch.setattr(Ranks, "hosts", lambda ranks: [f"host{rank % hosts}" for rank in range(ranks.size)])
         model.weight.data.copy_(weights[RANK])
         torch.testing.assert_close(peers.average().weight, weights.mean(0))
+        peers.close(average=False)
     assert {name for name, _ in long_calls} <= {"Send", "Recv"}  # These stay within a host.
     assert RANK < hosts or [name for name, _ in long_calls] == ["Send", "Recv"]

@@ -185,7 +185,7 @@ def error_on_unequal_losses(make, dtype=torch.float32, rates=None, **keys):
         loss.backward()
         return loss
 
-    with decentral.torch.join(model, optimizer, **{"parts": 2} | keys):
+    with decentral.torch.join(model, optimizer, **{"parts": 2} | keys) as peers:
         for rate in rates:
             perturbation = 0.5 * torch.randn(4, 130, generator=noise)
             if largest:
@@ -196,6 +196,7 @@ def error_on_unequal_losses(make, dtype=torch.float32, rates=None, **keys):
             else:
                 closure()
                 optimizer.step()
+        peers.close(average=False)
     curvatures = 1 + 3 * np.arange(RANKS)
     return abs(row(model).mean().item() - np.average(np.arange(RANKS), weights=curvatures))
 
@@ -258,6 +259,7 @@ def train_two_optimizers(folder, end, parts=3, saves=True, **keys):
         if saves:
             peers.save(folder, matrices, rest, done=end)
         return row(model), duals(peers), peers.state_dict()["engine"].get("parameters")
+        peers.close(average=False)
 
 
 @pytest.mark.mpi

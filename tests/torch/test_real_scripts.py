@@ -59,6 +59,7 @@ def rolled_back(keys, spike, loads_on=range(RANKS)):
         if "on_loss" in keys:  # Each piece of that news resets the dual variables, in whichever step it arrives.
             optimizer.register_step_pre_hook(hear_of_all_loads(peers))
         train(model, optimizer, 14, 8)
+        peers.close(average=False)
     return row(model)
 
 
@@ -130,6 +131,7 @@ def test_evaluating_other_weights_changes_nothing(ranks):
                 model.load_state_dict(weights)
             train(model, optimizer, 8, 4)
             torch.save(model, file := io.BytesIO())
+            peers.close(average=False)
         ends.append(row(model))
     assert torch.equal(*ends)
     assert b"decentral" not in file.getvalue()
@@ -171,6 +173,7 @@ def test_a_wrapper_gets_the_whole_method(kind):
         with peers:
             for step in range(8):
                 optimizer.step(lambda model=model, step=step: setattr(model[0], "grad", batch(step, 600).double()))
+            peers.close(average=False)
         ends.append(row(model))
     torch.testing.assert_close(*ends)
 

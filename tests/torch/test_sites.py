@@ -31,7 +31,7 @@ while not peers.mean(os.path.exists("enough")):
     say("saving")
     peers.save("state", optimizer, done=step)
     say("saved")
-peers.close(average=True)
+peers.close()
 """
 
 

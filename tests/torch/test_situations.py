@@ -101,6 +101,7 @@ def test_a_delayed_exchange_that_state_dict_completes_is_applied_in_the_next_ste
                 pull(model, optimizer, 1)
                 if inspects:
                     peers.state_dict()
+            peers.close(average=False)
         ends.append(model[0].item())
     assert ends[0] == pytest.approx(ends[1], rel=1e-5)
     assert ends[0] > 1  # alone, rank 0 would stay at 0
@@ -137,6 +138,7 @@ def test_the_whole_state_dict_is_saved_and_averaged(shared):
                 train(model, optimizer, 1, loss=lambda _, model=model: model(torch.tensor([1.0 + RANK])).sum())
                 peers.save(shared, optimizer, done=step + 1)
             mean = peers.average()
+            peers.close(average=False)
     assert (model.total, model.scale, model.count) == (3 + 3 * RANK, 1 + RANK, RANK)
     assert (mean.total, mean.scale, mean.count) == (3 + 1.5 * LAST, 1 + LAST / 2, 0)
 
@@ -158,6 +160,7 @@ def test_the_others_reach_their_own_optimum_and_a_rank_can_return(join, stopped)
         assert mean == pytest.approx(10 * np.mean(training), abs=0.01) and peers.steps == 150
         assert RANK in stopped or left == pytest.approx(mean, abs=0.01)
         pull(model, optimizer, 150)
+        peers.close(average=False)
     assert model[0].item() == pytest.approx(5 * LAST, abs=0.01)
 
 
@@ -169,6 +172,7 @@ def test_the_stale_weights_of_a_returning_rank_do_not_enter_the_mean(join):
         mean_of_the_others = peers.mean(model[0].item() if RANK else 0.0) * RANKS / LAST
         optimizer.param_groups[0]["lr"] = 0.0
         pull(model, optimizer, 1)
+        peers.close(average=False)
     assert mean_of_the_others > 5 * LAST
     assert model[0].item() == pytest.approx(mean_of_the_others, abs=1e-3)
 
@@ -195,6 +199,7 @@ def test_weights_that_a_waiting_rank_has_loaded_are_neither_changed_nor_sent(key
             trained = model[0].item()
             if RANK == 0:
                 model.load_state_dict({"0": torch.tensor([loaded])})
+            peers.close(average=False)
         ends.append(model[0].item())
     if RANK == 0:
         assert ends == [1e6, -1e6]
@@ -212,6 +217,7 @@ def test_a_rank_whose_last_batch_is_missing_still_exchanges_once_an_epoch(algori
             pull(model, optimizer, 4 if RANK == 0 else 5)
             peers.mean(0)
         pull(model, optimizer, 5)
+        peers.close(average=False)
     assert model[0].item() == pytest.approx(5 * LAST, rel=0.2)
 
 
@@ -222,6 +228,7 @@ def test_a_gap_in_each_epoch_keeps_the_optimum_of_all_data():
         for _ in range(2):
             pull(model, optimizer, 50 if RANK == 0 else 100)
             mean = peers.average()[0].item()
+        peers.close(average=False)
     assert [model[0].item(), mean] == pytest.approx([5 * LAST] * 2, abs=0.1)
 
 
@@ -232,6 +239,7 @@ def test_a_rank_may_stop_on_a_time_varying_graph():
     with peers:
         pull(model, optimizer, 400 if RANK else 3)
         assert peers.average()[0].item() == pytest.approx(5 * RANKS, abs=0.1)
+        peers.close(average=False)
     # D-PSGD leaves each rank about one step nearer to its own optimum.
     assert RANK == 0 or model[0].item() == pytest.approx(5 * RANKS, abs=0.3)
 
@@ -257,6 +265,7 @@ def test_two_optimizers_in_any_order_are_one_with_two_groups(order, from_step):
                         group["lr"] = 0.003 * (step >= 8)
                     if number == 0 or step >= from_step:
                         optimizers[number].step()
+            peers.close(average=False)
         assert peers.steps == 16
         ends.append(row(model))
     assert torch.equal(*ends)
@@ -273,6 +282,7 @@ def test_optimizers_that_share_a_parameter_have_a_dual_each():
                 model[0].grad = 2 * scale * (model[0].detach() - optimum + torch.randn(64, generator=noise))
                 optimizer.step()
         large, small = (dual.mean().item() for dual in duals(peers).values())
+        peers.close(average=False)
     assert model[0].mean().item() == pytest.approx(LAST / 2, abs=0.1)
     assert large == pytest.approx(2 * RANK - LAST, abs=0.5) and 100 * small == pytest.approx(LAST - 2 * RANK, abs=0.5)
 
@@ -287,6 +297,7 @@ def test_a_new_optimizer_takes_over_the_dual_of_a_dropped_one():
         before = model[0].item()
         pull(model, optimizer, 1)
         assert len(duals(peers)) == 1 and peers.optimizer is optimizer
+        peers.close(average=False)
     assert model[0].item() == pytest.approx(before, abs=0.01)
     assert before == pytest.approx(5 * LAST, abs=0.01)
 
@@ -301,6 +312,7 @@ def test_a_gradient_that_two_parameters_share_is_corrected_once():
                 model[0].grad = (model[0] + model[1] - RANK).detach()
                 model[1].grad = model[0].grad if shared else model[0].grad.clone()
                 optimizer.step()
+            peers.close(average=False)
         ends.append(row(model))
     assert torch.equal(*ends)
 
@@ -331,6 +343,7 @@ def test_an_optimizers_copy_of_the_weights_is_mixed_and_resumed(shared):
                 pull(model, optimizer, 20)
                 peers.save(shared, optimizer, done=1)
             pull(model, optimizer, 200)
+            peers.close(average=False)
         ends.append((model[0].item(), optimizer.state[model[0]]["z"].item()))
     assert ends[0] == ends[1] == pytest.approx((5 * LAST, 5 * LAST), rel=0.2)
 
@@ -355,10 +368,11 @@ def test_a_layer_that_one_rank_thaws_is_named_and_exchanged(capfd):
     model.bias.requires_grad_(False)
     start = model.bias.item()
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-    with decentral.torch.join(model, optimizer):
+    with decentral.torch.join(model, optimizer) as peers:
         for step in range(30):
             model.bias.requires_grad_(step > 3 and RANK == 1)
             train(model, optimizer, 1, loss=lambda _: (model(torch.ones(1)) - 10 - RANK).square().sum())
+        peers.close(average=False)
     said = warnings(capfd)
     assert len(said) == (RANK == 0) and all('"bias" is trainable on some ranks only' in line for line in said)
     assert model.bias.item() > start + 0.1
@@ -387,6 +401,7 @@ def test_a_forward_pass_may_change_the_weights_also_after_a_resume(shared, capfd
                 )
                 if epoch == 0:
                     peers.save(shared, optimizer, done=1)
+            peers.close(average=False)
         ends.append(row(model))
     assert torch.equal(*ends) and not warnings(capfd)
 
@@ -429,6 +444,7 @@ def test_any_use_of_a_pending_parameter_gives_the_bits_without_overlap(use):
                     seen.append(torch._foreach_norm(list(model.parameters()))[-1].item())
                 else:
                     seen.append((model[2].weight if alias is None else alias).sum().item())
+            peers.close(average=False)
         results.append((seen, row(model).tolist()))
     assert results[0] == results[1]
 

@@ -35,6 +35,7 @@ def test_buffers_that_a_block_changes_keep_their_values(capfd):
             model.resized.resize_(3).fill_(2)
             model.extra.update(best=0.9, label="new")
             model.bias.data.zero_()
+        peers.close(average=False)
     assert [t.tolist() for t in model.buffers()] == [[7, 7], [1, 1], [2, 2, 2], [RANK, RANK]]
     assert model.extra == {"best": 0.9, "label": "new", "own": RANK}
     assert torch.equal(row(model), own)
@@ -52,6 +53,7 @@ def test_a_mean_travels_in_float32(monkeypatch):
         types = set()
         monkeypatch.setattr(ranks, "sum", lambda values: types.add(values.dtype.name) or add(values))
         peers.average()
+        peers.close(average=False)
     assert types == {"float32"}
 
 

@@ -119,7 +119,7 @@ class Trainer:
     def close(self) -> None:
         """Complete the exchange that is still under way."""
         if self.peers is not None:
-            self.peers.close()
+            self.peers.close(average=False)
 
     def bytes_per_step(self) -> float:
         """The payload that this rank sends: counted for `join` and `compress`, and otherwise that of a ring all-reduce."""

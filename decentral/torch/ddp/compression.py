@@ -1,6 +1,6 @@
 """`compress`: a communication hook of DistributedDataParallel (DDP) that averages gradients with 1 to 4 bits per entry.
 
-`quantized_mean` has the arithmetic, `nodes` the routes, and `gradient_checks` the warnings.
+`quantized_mean` has the arithmetic, `nodes` the routes, and `gradient_history` what accumulated and masked gradients need.
 
 Each call of the hook advances every unfinished bucket by one collective call, and that for the last bucket finishes all.
 So messages travel during the backward pass, and yet one thread issues all calls, in the same order on all ranks, as NCCL requires.
@@ -9,6 +9,7 @@ So messages travel during the backward pass, and yet one thread issues all calls
 # No postponed annotations: DDP compares those of the hook with the classes themselves.
 
 import weakref
+from collections import defaultdict
 from collections.abc import Iterable
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
@@ -23,7 +24,7 @@ from torch.nn.parallel import DistributedDataParallel
 
 from decentral.errors import ConfigError
 from decentral.torch import gpus, sharding
-from decentral.torch.ddp.gradient_checks import GradientChecks
+from decentral.torch.ddp.gradient_history import GradientHistory
 from decentral.torch.ddp.gradient_scales import as_matrix
 from decentral.torch.ddp.nodes import Nodes, gather, hash_of
 from decentral.torch.ddp.quantized_mean import QuantizedMean, Stages
@@ -59,7 +60,7 @@ class CompressionState:
         self._model = None if model is None else weakref.ref(model)
         names = {} if model is None else {id(p): name for name, p in _named_parameters(model.module).items()}
         self._excluded = {key for key, name in names.items() if name in self._excluded_names}
-        self._checks = GradientChecks(names)
+        self._histories: dict[int, GradientHistory] = defaultdict(GradientHistory)  # by the parameter's id
         self._nodes: Nodes | None = None
         self._unfinished: list[tuple[Stages, Future[Tensor], Tensor]] = []
         self._has_seen_last_bucket = False
@@ -247,8 +248,8 @@ def compression_hook(state: CompressionState, bucket: dist.GradBucket) -> Future
     if bucket.index() == 0:  # An exception may have ended the previous backward pass.
         state._unfinished.clear()
     nodes = state._nodes_of(buffer)
-    views = _inspected_views(state, bucket) if nodes.ranks > 1 else []
-    state._unfinished.append((QuantizedMean(state, nodes).stages(buffer, views), future, buffer))
+    views, histories = _inspected_views(state, bucket) if nodes.ranks > 1 else ([], {})
+    state._unfinished.append((QuantizedMean(state, nodes, histories).stages(buffer, views), future, buffer))
     _advance(state)
     # In the first pass with static_graph=True, DDP marks none of several buckets as the last.
     may_be_last = bucket.is_last() or not state._has_seen_last_bucket
@@ -256,24 +257,27 @@ def compression_hook(state: CompressionState, bucket: dist.GradBucket) -> Future
         _advance(state)
     if bucket.is_last():
         state._has_seen_last_bucket = True
-        state._checks.warn()
     return future
 
 
-def _inspected_views(state: CompressionState, bucket: dist.GradBucket) -> list[Tensor]:
-    """Return the gradients to quantize as matrices, and the others as vectors."""
+def _inspected_views(
+    state: CompressionState, bucket: dist.GradBucket
+) -> tuple[list[Tensor], dict[int, GradientHistory]]:
+    """Return the gradients to quantize as matrices and the others as vectors, and the histories by the matrices' ids."""
     parameters = bucket.parameters()
     if bucket.buffer().is_sparse or parameters[0].is_complex():
-        return []
+        return [], {}
     views = []
+    histories = {}
     for gradient, parameter in zip(bucket.gradients(), parameters, strict=True):
         matrix = None if id(parameter) in state._excluded else as_matrix(gradient, parameter)
         if matrix is None:
             views.append(gradient.view(-1))
         else:
-            state._checks.inspect(parameter, matrix)
+            histories[id(matrix)] = state._histories[id(parameter)]
+            histories[id(matrix)].inspect(parameter, matrix)
             views.append(matrix)
-    return views
+    return views, histories
 
 
 @torch.no_grad()

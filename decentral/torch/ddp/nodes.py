@@ -13,7 +13,7 @@ import hashlib
 import os
 import socket
 from collections import deque
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 import torch
@@ -31,6 +31,10 @@ def kept_alive(work: Any) -> Any:
     """Keep the last collective calls alive. Gloo's thread may otherwise free their tensors while Python exits, and abort."""
     _recent_calls.append(work)
     return work
+
+
+def _sum(terms: Tensor) -> Tensor:
+    return terms.sum(dim=0)
 
 
 class Nodes:
@@ -59,14 +63,16 @@ class Nodes:
         lane = self.local.index(self.rank)
         self.carriers = sorted(node[lane] for node in nodes) if lane < self.lanes else []
 
-    def collect(self, slices: Tensor) -> Transfer:
+    def collect(self, slices: Tensor, total: Callable[[Tensor], Tensor] = _sum) -> Transfer:
         """Sum (lanes · count, width) over this node. Return this rank's lane, with a row for each of `carriers`."""
         if self.count == self.ranks:
             return slices
         width = slices.shape[1]
         senders = self.local if self.carriers else []
         terms = yield from self._transfer(slices.view(self.lanes, -1), self.local[: self.lanes], senders)
-        return terms.view(len(senders), len(self.carriers), width).sum(dim=0)
+        if not senders:
+            return terms.view(0, width)
+        return total(terms.view(len(senders), len(self.carriers), width))
 
     def exchange(self, rows: Tensor) -> Transfer:
         """Send a row to each of `carriers`, and return a row from each."""

@@ -1,6 +1,7 @@
 """The mean of gradients over the ranks, as `compress` computes it. It takes two sums:
 
-1. Unquantized: the vectors, and the norms from which `gradient_scales` computes the scales of the matrices.
+1. Unquantized: the vectors, the norms from which `gradient_scales` computes the scales of the matrices, and the votes and
+   factors of `gradient_history`.
 2. Quantized by `eden` between the nodes: the scaled matrices.
 
 In both, each node receives one slice from all others, adds its own, and sends the sum to all. So all ranks get the same bits.
@@ -10,8 +11,9 @@ These two hops send as many entries as a ring of the N nodes, whose 2 (N − 1) 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import Protocol
 
 import numpy as np
@@ -23,6 +25,7 @@ from decentral import kernels
 from decentral.compressors import rotated
 from decentral.errors import ConfigError, TransportError
 from decentral.torch import gpus, tensors
+from decentral.torch.ddp.gradient_history import Finding, GradientHistory
 from decentral.torch.ddp.gradient_scales import Scale, norms_of
 from decentral.torch.ddp.nodes import Nodes, Transfer, kept_alive
 
@@ -48,9 +51,14 @@ class _Piece:
 
 
 class QuantizedMean:
-    """Replaces a buffer by its mean over the ranks, and counts the bytes in `state`."""
+    """Replaces a buffer by its mean over the ranks, and counts the bytes in `state`.
 
-    def __init__(self, state: State, nodes: Nodes):
+    Args:
+        histories: Those of the matrices that have one, by the matrix's id.
+    """
+
+    def __init__(self, state: State, nodes: Nodes, histories: dict[int, GradientHistory] | None = None):
+        self.histories = histories or {}
         self.state = state
         self.nodes = nodes
         self.slices = nodes.lanes * nodes.count
@@ -66,7 +74,11 @@ class QuantizedMean:
             yield from self._average(piece.matrices, piece.vectors)
 
     def _average(self, matrices: list[Tensor], vectors: list[Tensor]) -> Stages:
+        followed = [(matrix, self.histories[id(matrix)]) for matrix in matrices if id(matrix) in self.histories]
+        factors = [history.take_out_last_mean(matrix) for matrix, history in followed]
         parts = [*map(norms_of, matrices), *(vector.float() for vector in vectors)]
+        parts.append(_votes([history for _, history in followed], like=parts[0]))
+        parts += [factor for factor in factors if factor is not None]
         exact = yield from self._unquantized_mean(torch.cat(parts))
         means = iter(torch.split(exact, [len(part) for part in parts]))
         scales = [Scale.from_norms(next(means), matrix) for matrix in matrices]
@@ -74,12 +86,37 @@ class QuantizedMean:
             vector.copy_(next(means))
         if not matrices:
             return
+        for (_, history), shares in zip(followed, next(means).view(-1, len(Finding)), strict=True):
+            history.count_votes(shares, self.nodes.ranks)
 
+        masked = [matrix for matrix, history in followed if Finding.MASKED in history.agreed]
+        zeros = yield from self._common_zeros(masked)
         messages = yield from self._quantized_sum(matrices, scales, self._seeds(exact))
         slices, by_matrix = self._new_slices(matrices)
         _decode(messages, self.state.bits, out=slices)
         for matrix, scale, scaled in zip(matrices, scales, by_matrix, strict=True):
             scale.multiply(scaled, out=matrix)
+        for matrix, is_zero in zip(masked, zeros, strict=True):
+            matrix.masked_fill_(is_zero.view(matrix.shape), 0)
+        for (matrix, history), factor in zip(followed, factors, strict=True):
+            history.add_last_mean(matrix, None if factor is None else next(means))
+
+    def _common_zeros(self, matrices: list[Tensor]) -> Generator[None, None, tuple[Tensor, ...]]:
+        """Return which entries of each matrix are zero on all ranks. That takes one bit for each."""
+        if not matrices:
+            return ()
+        sizes = [matrix.numel() for matrix in matrices]
+        nonzero = torch.cat([matrix.bool().view(-1) for matrix in matrices]).view(torch.uint8)
+        planes = torch.nn.functional.pad(nonzero, (0, -len(nonzero) % (8 * self.slices))).view(8, -1)
+        packed = _union(plane << bit for bit, plane in enumerate(planes))
+        lane = yield from self.nodes.collect(packed.view(self.slices, -1), _union)
+        terms = yield from self._exchange(lane)
+        if len(terms):
+            lane[:] = _union(terms)
+        lane = yield from self._exchange(lane)
+        packed = (yield from self.nodes.spread(lane)).view(-1)
+        unpacked = torch.cat([packed & (1 << bit) for bit in range(8)])
+        return torch.split(unpacked[: sum(sizes)].logical_not(), sizes)
 
     def _unquantized_mean(self, values: Tensor) -> Transfer:
         padded = torch.nn.functional.pad(values / self.nodes.ranks, (0, -len(values) % self.slices))
@@ -154,6 +191,16 @@ class QuantizedMean:
         else:
             by_node = 2 * (ranks - 1) * values.nbytes // ranks
         return by_node // len(self.nodes.local)
+
+
+def _votes(histories: list[GradientHistory], like: Tensor) -> Tensor:
+    if any(history.votes for history in histories):
+        return like.new_tensor([finding in history.votes for history in histories for finding in Finding])
+    return like.new_zeros(len(histories) * len(Finding))  # This needs no copy to a GPU.
+
+
+def _union(bits: Iterable[Tensor]) -> Tensor:
+    return reduce(torch.bitwise_or, bits)
 
 
 def _pieces(views: list[Tensor]) -> list[_Piece]:

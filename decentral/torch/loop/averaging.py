@@ -125,6 +125,23 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stal
             values[name].clamp_(min(ends), max(ends))
 
 
+def overwrite_with_mean(training: Training) -> None:
+    """Replace the model's values with their mean over all ranks, and keep no copy of them. This call is COLLECTIVE."""
+    model, job = training.model, training.job
+    if job.world.size == 1:
+        return
+    trained = training.parameters.exchanged.values()
+    are_finite = job.world.all_gather(all(tensors.local(p).isfinite().all() for p in trained))
+    if not all(are_finite):  # The script may have caught a DivergedError, and the mean would ruin the healthy models.
+        training.warning(
+            f"rank {are_finite.index(False)} has NaN or infinite weights, so each rank keeps its own model"
+        )
+        return
+    state = State(model, _common_frozen(training.parameters, job))
+    _use_common_model(training, {id(p): p for p in model.parameters()}, stale=False)
+    state.average(job, training.team.is_member)
+
+
 class MeanInPlace:
     """Overwrites a model with its mean over all ranks, and holds this rank's own values aside. Creating it is COLLECTIVE.
 

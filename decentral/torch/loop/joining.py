@@ -11,8 +11,10 @@ from decentral import logs
 from decentral.algorithms.lt_admm_cc_adamw import label_with
 from decentral.errors import ConfigError
 from decentral.torch import tensors
+from decentral.torch.loop.averaging import overwrite_with_mean
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.choice.traits import EngineKind
+from decentral.torch.loop.core import stock_clipping
 from decentral.torch.loop.core.listener import TrainingListener
 from decentral.torch.loop.core.synchronous import SynchronousMembership
 from decentral.torch.loop.core.training import Training
@@ -43,7 +45,10 @@ def start(job: Job, number: int, parameters: ModelParameters, optimizer: Any, ch
     membership: Callable[[Training], Membership] = SynchronousMembership
     if choice.is_elastic and job.ranks.size > 1:
         membership = ElasticMembership
-    training = Training(job, number, parameters, optimizer, choice, engine_of(choice), membership, TrainingListener)
+    training = Training(
+        job, number, parameters, optimizer, choice, engine_of(choice), membership, TrainingListener, overwrite_with_mean
+    )
+    stock_clipping.watch(training)
     _introduce(training)
     return training
 
@@ -86,10 +91,7 @@ def configure(job: Job, choose: Callable[[int], Choice]) -> Choice:
 def describe_agents(training: Training, layout: agents.Layout) -> None:
     averages_gradients = training.options.averages_gradients
     if len(layout.agents) == 1 and averages_gradients:
-        training.info(
-            f"all {layout.lanes} ranks are on one host, so they only average their gradients. That happens in "
-            "peers.clip_grad_norm_() or optimizer.step(), so PyTorch's own clipping would see only this rank's gradient"
-        )
+        training.info(f"all {layout.lanes} ranks are on one host, so they only average their gradients")
         return
     if len(layout.agents) == 1:
         training.warning(

@@ -26,12 +26,12 @@ from decentral.torch.loop.checks import sharded_optimizers
 from decentral.torch.loop.choice import defaults_migration as releases
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options, checked_interval
-from decentral.torch.loop.core.clipping import Progress
+from decentral.torch.loop.core.stock_clipping import clip_mean_gradient
 from decentral.torch.loop.core.training import Iteration, Training
 from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.optimizer.optimizers import has_hooks, unwrapped
 from decentral.torch.loop.ranks import agents
-from decentral.torch.loop.ranks.job import the_job
+from decentral.torch.loop.ranks.job import Closing, the_job
 from decentral.torch.loop.ranks.membership import Phase
 from decentral.torch.loop.saving import checkpoint, resuming
 
@@ -90,7 +90,7 @@ def join(
         ...     optimizer.zero_grad()
         ...     model(torch.randn(8, 4)).square().mean().backward()
         ...     optimizer.step()  # also exchanges with the other ranks
-        >>> peers.close(average=True)
+        >>> peers.close()  # all ranks now have the mean model
     """
     refuse_torchrun()
     job, optimizer = the_job(), unwrapped(optimizer)
@@ -226,9 +226,9 @@ class Peers:
     ) -> torch.Tensor:
         """Scale this rank's gradients so that their mean over the ranks has a norm of at most `max_norm`.
 
-        It replaces `torch.nn.utils.clip_grad_norm_`, which would use this rank's own norm. Call it on all ranks that
-        step. They wait for each other. With `parts` or `patience` they do not, and the other ranks' gradients are a few
-        steps old.
+        `torch.nn.utils.clip_grad_norm_` does the same for a joined model, unless `max_norm` is infinite. Call it on all
+        ranks that step. They wait for each other. With `parts` or `patience` they do not, and the other ranks' gradients
+        are a few steps old.
 
         Args:
             parameters: The parameters whose gradients are clipped together.
@@ -256,14 +256,7 @@ class Peers:
             raise ConfigError("wait = True does not work with patience, which lets ranks skip steps: leave one out")
         if wait is None:
             wait = float(max_norm) == torch.inf
-        listed = [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
-        if self._training.closed:
-            return torch.nn.utils.clip_grad_norm_(listed, max_norm)
-        with self._training.gradients.averaged(listed):
-            if self._training.ranks.size == 1:
-                return torch.nn.utils.clip_grad_norm_(listed, max_norm)
-            now = Progress(self.steps, self.every, self._training.phase)
-            return self._training.clipping.clip(listed, float(max_norm), now, wait)
+        return clip_mean_gradient(self._training, parameters, max_norm, wait)
 
     def range(self, stop: int, schedule: Any = None, keep: Callable[[int], bool] | None = None) -> Iterator[int]:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.
@@ -511,20 +504,21 @@ class Peers:
             raise ConfigError(f"allow_missing = {allow_missing!r:.40}: give True or False")
         return self._loading("resume", lambda: resuming.resume(self._training, Path(folder), others, allow_missing))
 
-    def close(self, average: bool = False) -> None:
-        """Wait for the other ranks, remove the hooks and free the method's memory. This call is COLLECTIVE.
+    def close(self, average: bool = True) -> None:
+        """Wait for the other ranks, give all the mean model, and free the method's memory. This call is COLLECTIVE.
 
-        A training that is still open is closed at the end of the script.
+        The end of `with peers:` makes this call, unless an exception has left the block. A second call does nothing.
 
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
+                Otherwise each rank keeps its own.
         """
-        if average:
-            self._training.refuse_while_averaged("peers.close")
-            self._averaging(MeanInPlace)
-        if not self._training.closed:
-            self._settled("close", lambda: None)
-            self._training.close()
+        training = self._training
+        if training.closed:
+            return
+        training.refuse_while_averaged("peers.close")
+        sharding.reshard(self.model)
+        training.job.close(training.number, Closing.MEAN_MODEL if average else Closing.OWN_MODEL)
 
     def _loading(self, call: str, work: Callable[[], T]) -> T:
         """Run a collective call that loads a checkpoint.

@@ -66,6 +66,7 @@ def trained(device, keys, before_step=lambda step: None):
                 peers.load_state_dict(peers.state_dict())
             before_step(step)
             train(model, optimizer, step + 1, step, loss_of(model))
+        peers.close(average=False)
     return row(model).cpu().numpy()
 
 
@@ -116,7 +117,7 @@ def run_script(device, folder, dtype=torch.float32, **keys):
             with peers.averaged():
                 seen += [row(model), model[1].running_var.clone()]
             peers.save(folder, optimizer, done=end)
-            peers.close(average=True)
+            peers.close()
             seen.append(row(model))
     assert {t.device for t in seen} == {torch.device(device)}
     return torch.cat(seen).cpu().numpy()
@@ -174,6 +175,7 @@ def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
                 with context:
                     optimizer.step()
             launches = costs.launches.total()
+            peers.close(average=False)
     assert len(model) == 146 and len(model) < launches < 2400
     assert 0 < costs.waits <= 8  # there are 48 buckets
 
@@ -229,6 +231,7 @@ def test_two_optimizers_of_a_parameter_have_the_numbers_of_the_cpu(on_gpu):
             for one in optimizer, SGD(model.parameters(), lr=0.001):
                 train(model, one, 6, loss=loss_of(model))
             assert peers.state_dict()["engine"]["depth"] == 2
+            peers.close(average=False)
         return row(model).cpu().numpy()
 
     expected = trained_twice("cpu")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any
 
+from decentral.errors import ConfigError
 from decentral.torch.loop.checks.sharded_optimizers import FirstSteps
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.core.training import Training
@@ -25,6 +26,11 @@ class TrainingListener:
     def found(self, handle: Handle) -> None:
         if self._training.options.has_optimizer:
             self._training.iterations.add(handle)
+        elif self._training.gradients_differ and not self._training.steps:
+            raise ConfigError(
+                f"{type(handle.optimizer).__name__} steps this model, but join was given no optimizer, so each rank would "
+                "train alone: call join(model, optimizer)"
+            )
         rule = self._training.correction.rule_for(handle.optimizer)
         if self._training.ranks.size > 1 and (message := _expectation(self._training.choice, handle.optimizer, rule)):
             self._training.warn_once(message)
@@ -47,6 +53,8 @@ class TrainingListener:
         self._training.iterations.before_step(handle)
         self._training.gradients.before_step(parameters_of(handle.optimizer))
         self._training.prepare(handle.optimizer)
+        if self._training.job.world.size > 1:
+            self._training.learning_rates.before_step(handle)
         self._training.correction.before_step(handle)
         self._first_steps.before_step(handle.optimizer)
 
@@ -57,6 +65,7 @@ class TrainingListener:
     def after_step(self, handle: Handle) -> None:
         self._first_steps.after_step(handle.optimizer)
         self._training.correction.after_step()
+        self._training.learning_rates.after_step()
         self._training.copies.follow([handle])
         self._training.shadow.mark()
         if self._training.ranks.size > 1:

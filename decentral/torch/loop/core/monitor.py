@@ -1,8 +1,8 @@
 """This module sends a short status message to each neighbor with every exchange, for all methods.
 
 The message tells a waiting rank that its neighbor is still training. Once in each cycle of the parts, it carries a sample
-of the weights to measure drift. It also forwards requests for a *review*, a collective check of which ranks are active and
-which tensors are exchanged. A review is scheduled late enough for the request to reach every rank.
+of the weights to measure drift. It also forwards requests for a *review*, a collective check of which ranks are active,
+which tensors are exchanged, and the learning rates. A review is scheduled late enough for the request to reach every rank.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from decentral.state import Array
 from decentral.torch.loop.checks.waiting import WINDOW, Stopwatch
 from decentral.torch.loop.model import sample
 from decentral.torch.loop.model.parameters import Exchanged
+from decentral.torch.loop.optimizer.learning_rates import TOLERANCE
 from decentral.torch.loop.ranks.team import Team
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 log = logs.Logger(__name__, stderr=True)
 
-STATUS = np.dtype([("step", np.int64), ("review", np.int64), ("busy", np.float32, WINDOW)])
+STATUS = np.dtype([("step", np.int64), ("review", np.int64), ("rate_change", np.float32), ("busy", np.float32, WINDOW)])
 NEVER = 2**62
 DRIFTED = 0.3
 """A warning is logged if the relative distance between the weights of two neighbors exceeds this value."""
@@ -54,6 +55,16 @@ class Agenda:
     review: int = NEVER
 
 
+@dataclass
+class Sent:
+    """A status message of this rank. The neighbors' are read at the latest before the exchange `read_before`."""
+
+    step: int
+    sample: Array
+    rate_change: float
+    read_before: int
+
+
 class Monitor:
     """A monitor that exchanges status messages with the neighbors, to check that they are in step and to measure model drift.
 
@@ -73,10 +84,11 @@ class Monitor:
         self._comparisons = 0
         self._recent = deque[float](maxlen=LASTING)
         self._parts = parts
+        self._lag = team.lag
         self._reach = team.lag * team.channel_graph.diameter_bounds[1]  # the exchanges until all ranks have heard
         self.stopwatch = Stopwatch(self._reach, team.lag)
         self._runs = sample.runs_of(parameters)
-        self._unanswered = deque[tuple[int, Array]]()  # the step and the sample of each message
+        self._unanswered = deque[Sent]()
         self._last_sample: Array | None = None
         self._warned = False
         self._first_size: float | None = None
@@ -93,11 +105,12 @@ class Monitor:
     def sample(self) -> Array:
         return sample.as_vector(sample.read(self._runs))
 
-    def send(self, step: int, lags: bool, recent: Array | None = None) -> None:
+    def send(self, step: int, lags: bool, rate_change: float, recent: Array | None = None) -> None:
         """Send this rank's status for `step`, after `read`.
 
         `lags` means that this rank makes steps without gradients, or did so until recently. Its weights then say
         nothing about drift, so NaN replaces their sample. A `recent` sample spares a wait for the GPU.
+        `rate_change` is from `LearningRates.change`, or NaN in a step without a gradient.
         """
         if self.channel is None:
             return
@@ -109,9 +122,9 @@ class Monitor:
         if lags:
             values = np.full_like(values, np.nan)
         self.agenda.exchanges += 1
-        status = np.array([(step, self.agenda.review, self.stopwatch.busy)], STATUS)
+        status = np.array([(step, self.agenda.review, rate_change, self.stopwatch.busy)], STATUS)
         message = np.concatenate([status.view(np.uint8), values.view(np.uint8)])
-        self._unanswered.append((step, values))
+        self._unanswered.append(Sent(step, values, rate_change, self.agenda.exchanges + self._lag))
         self.channel.swap(message)
 
     def read(self, meanwhile: Callable[[], None] = lambda: None, keep: int = 0) -> None:
@@ -124,7 +137,8 @@ class Monitor:
 
     def _read_oldest(self, meanwhile: Callable[[], None]) -> None:
         assert self.channel is not None
-        step, own = self._unanswered.popleft()
+        sent = self._unanswered.popleft()
+        step, own = sent.step, sent.sample
         messages = self.channel.receive(f"in step {step}", meanwhile)
         if not self._unanswered:
             self.channel.drain(f"in step {step}")
@@ -137,6 +151,8 @@ class Monitor:
                     "change peers.every and peers.steps on all ranks at the same step"
                 )
             self.agenda.review = min(self.agenda.review, int(status["review"]))
+            if abs(status["rate_change"] - sent.rate_change) > TOLERANCE:  # A save may read it early.
+                self.agenda.review = min(self.agenda.review, sent.read_before + self._reach)
             self.stopwatch.hear(status["busy"])
             samples[self._names[rank]] = message[STATUS.itemsize :].view(np.float32)
         if len(own):

@@ -6,6 +6,7 @@ call or its script has skipped the step.
 
 from __future__ import annotations
 
+import math
 from contextlib import AbstractContextManager, nullcontext
 
 from decentral.torch.loop.checks.waiting import Advisor, latency_of
@@ -141,7 +142,8 @@ class SynchronousMembership(Membership):
         recent = None
         if engine.delay:  # Otherwise the models had just been mixed.
             recent = training.shadow.before_step
-        monitor.send(training.steps, lags, recent)
+        rate_change = math.nan if idle else training.learning_rates.change()
+        monitor.send(training.steps, lags, rate_change, recent)
         if len(self.job.members) > 1:
             monitor.read(self._make_up_for_skipped_steps)
         training.clipping.send(training.steps)
@@ -193,6 +195,7 @@ class SynchronousMembership(Membership):
         training = self.training
         self.settle()
         training.monitor.agenda.review = NEVER
+        training.learning_rates.review(self.team.ranks, stays)
         if training.regrouping.is_needed(stays, self.attendance.has_stopped):
             training.regroup(self.team.ranks, stays, counts=stays)
 

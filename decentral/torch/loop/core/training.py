@@ -29,6 +29,7 @@ from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.host_gradients import HostGradients
 from decentral.torch.loop.optimizer.iterations import Iterations
+from decentral.torch.loop.optimizer.learning_rates import LearningRates
 from decentral.torch.loop.optimizer.optimizer_hooks import Listener, OptimizerHooks
 from decentral.torch.loop.optimizer.weight_copies import WeightCopies
 from decentral.torch.loop.ranks.job import Job
@@ -79,6 +80,7 @@ class Training:
         engine_type: type[Engine],
         membership_of: Callable[[Training], Membership],
         listener_of: Callable[[Training], Listener],
+        overwrite_with_mean: Callable[[Training], None],
     ):
         options, experiment = choice.options, choice.experiment
         self.choice = choice
@@ -108,10 +110,12 @@ class Training:
             self.gradients = HostGradients(self.team.siblings)
         self.clipping = Clipping(job, self.team, number, parameters, choice.hides_parts)
         self.correction = Correction()
+        self.learning_rates = LearningRates(job.siblings, self.warn_once)
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
         self.outsiders = checks.Outsiders(job, self.warning)
         self.overlap = Overlap(self.model, self.finish_exchange, lambda p: self.shadow.mark(p))
+        self._overwrite_with_mean = overwrite_with_mean
         self._uncalled = 0  # This counts the iterations since the last call of `step`.
         self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
         self._warned: set[str] = set()
@@ -137,6 +141,11 @@ class Training:
     @property
     def closed(self) -> bool:
         return self.phase is Phase.CLOSED
+
+    @property
+    def gradients_differ(self) -> bool:
+        """Return whether another rank has another gradient of the same parameters after the backward pass."""
+        return self.ranks.size > 1 or self.options.averages_gradients
 
     # --- messages ---
 
@@ -168,6 +177,7 @@ class Training:
         self.monitor = Monitor(self.team, exchanged, parts_of(self.engine.method))
         self.shadow = Shadow(exchanged)
         self.clipping.connect()
+        self.learning_rates.restart()
         for handle in self.hooks.handles.values():
             self.correction.adopt(handle)
 
@@ -303,6 +313,9 @@ class Training:
     def arrive(self) -> None:
         self.overlap.finish()
         self.copies.follow(self.hooks.handles.values())
+
+    def average(self) -> None:
+        self._overwrite_with_mean(self)
 
     def close(self) -> None:
         self.membership.close()

@@ -99,8 +99,9 @@ class OptimizerHooks:
             self._foreign.add(optimizer)
             self.listener.foreign_step(optimizer)
         elif self.current is None:
-            self._hooked[optimizer] = Handle(optimizer, "", names)
-            self.listener.found(self._hooked[optimizer])
+            handle = Handle(optimizer, "", names)
+            self.listener.found(handle)  # It may refuse the step.
+            self._hooked[optimizer] = handle
         else:
             self.listener.found(self._add(optimizer, self._label_for(optimizer, names)))
 

@@ -8,7 +8,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from enum import Enum, auto
+from enum import Enum, IntEnum, auto
 from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 
@@ -62,6 +62,14 @@ class Script(Enum):
     ENDED_OR_FAILED = auto()
 
 
+class Closing(IntEnum):
+    """The model that a rank wants to be left with. One whose script has ended does not care."""
+
+    ANY_MODEL = auto()
+    OWN_MODEL = auto()
+    MEAN_MODEL = auto()
+
+
 @cache
 def the_job() -> Job:
     """Return the single `Job` of this process. The first call creates it, and must be made on all ranks."""
@@ -104,6 +112,7 @@ class Job:
         self._outer_call = ""
         self._mailbox: Mailbox | None = None
         self._called = ANY  # This is the model that the last collective call named, on any rank.
+        self._closing = Closing.ANY_MODEL
         self._script = Script.RUNNING
         self._ended_at = math.inf
         if self.ranks.comm is not None:
@@ -325,7 +334,7 @@ class Job:
         The result is `work()`, except that a save is skipped and returns None.
         """
         self._called = number
-        if call in ("mean", "average"):
+        if call in ("mean", "average") or self._closing is Closing.MEAN_MODEL:
             log.warning(
                 f"rank {calls.roster.name} was lost during peers.{call}(), so it gets its own value instead of the mean"
             )
@@ -486,7 +495,8 @@ class Job:
 
     def _idle(self, member: Member, call: str) -> None:
         self._act_on_exit()
-        member.membership.idle_step(finished=call == "peers.close")
+        # A rank that waits for the mean still counts in it, if the others need only a few more steps.
+        member.membership.idle_step(finished=call == "peers.close" and self._closing is not Closing.MEAN_MODEL)
 
     def _act_on_exit(self) -> None:
         """Abort all ranks if this rank's script has failed.
@@ -580,13 +590,46 @@ class Job:
 
     def _close_all(self) -> None:
         """Take part in the `close` calls of the other ranks until they exit too, and then close the remaining trainings."""
-        while (number := self.collective("close", ANY, self._settle_called)) != ANY:
-            if number in self.members:
-                self.members[number].close()
-        for member in list(self.members.values()):
-            member.close()
+        while self.close(ANY, Closing.ANY_MODEL) != ANY:
+            pass
 
-    def _settle_called(self) -> int:
-        for number in self.members.keys() if self._called == ANY else self.members.keys() & {self._called}:
-            self.members[number].membership.settle()
-        return self._called
+    def close(self, number: int, closing: Closing) -> int:
+        """Close the training that a rank names, or else all, and return its number or `ANY`. This call is COLLECTIVE.
+
+        A rank whose script has ended is in this call too, so it takes part in the mean and nobody waits for it.
+        """
+        self._closing = closing
+        try:
+            number = self.collective("close", number, self._prepare_to_close)
+        finally:
+            self._closing = Closing.ANY_MODEL
+        for member in self._selected(number):
+            member.close()
+        return number
+
+    def _selected(self, number: int) -> list[Member]:
+        return [member for key, member in self.members.items() if number in (key, ANY)]
+
+    def _prepare_to_close(self) -> int:
+        numbers, closings = zip(*self._gather_from_lanes([self._called, self._closing.value]), strict=True)
+        wants_mean = Closing.MEAN_MODEL in closings
+        if wants_mean and Closing.OWN_MODEL in closings:
+            raise TransportError(
+                f"rank {closings.index(Closing.OWN_MODEL)} called peers.close(average=False), but rank "
+                f"{closings.index(Closing.MEAN_MODEL)} wants the mean: give all ranks the same"
+            )
+        if wants_mean and self._script is Script.FAILED:
+            self._act_on_exit()
+        for member in self._selected(max(numbers)):
+            if wants_mean:
+                member.average()
+            member.membership.settle()
+        return int(max(numbers))
+
+    def _gather_from_lanes(self, own: list[int]) -> list[list[int]]:
+        """Return the integers of each rank of `world`, once the ranks of this lane have met."""
+        if not self.is_lane:
+            return self.ranks.all_gather(own)
+        rendezvous = Rendezvous(self.world, np.array(own, np.int64))  # Other lanes may still train, or have failed.
+        self._wait(rendezvous, "peers.close", serving=False)
+        return list(rendezvous.close().tolist())

@@ -24,7 +24,7 @@ class Attendance:
         idle: The number of steps that the other ranks have made since this rank last trained.
         active: The number of this rank's own steps since its last idle period.
         last_gap: The length of that idle period, in steps.
-        finished: Whether this rank has called `close`, or its script has ended.
+        finished: Whether this rank has called `close(average=False)`, or its script has ended.
     """
 
     idle: int = 0
@@ -82,8 +82,8 @@ class Membership:
     def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
         """Count a step without a gradient and take part in its exchange, so that the neighbors are not blocked.
 
-        `waiting` is true during a collective call, and false if the script has skipped a step. `finished` is true if
-        the collective call is `Peers.close`. Only a synchronous membership makes such steps.
+        `waiting` is true during a collective call, and false if the script has skipped a step. `finished` is that of
+        `Attendance`. Only a synchronous membership makes such steps.
         """
         raise NotImplementedError
 
@@ -149,6 +149,9 @@ class Member(Protocol):
 
     def arrive(self) -> None:
         """Complete any deferred updates of the parameters, before this rank waits in a collective call."""
+
+    def average(self) -> None:
+        """Overwrite the model with its mean over the ranks, inside a collective call."""
 
     def close(self) -> None:
         """Remove the training from the job, and its hooks from the model. Settle it first. This call is COLLECTIVE."""

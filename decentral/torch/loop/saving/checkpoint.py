@@ -14,6 +14,7 @@
     weight_change           whether the weights were changed before the first step; see `LoadDetector`
     engine                  the communication state of the method, or None on an inactive rank and after ranks have died
     place, agenda, shadow   present only if there is an engine; see `Team`, `Monitor` and `Shadow`
+    rates                   also only then; see `LearningRates`
     in_flight               the keys on which its unapplied messages depend, or None
     relay, relayed, offered the sketches for clipping, if they are relayed; see `Relay`
     norms                   what clipping returns then; see `CommonNorm`
@@ -50,6 +51,7 @@ from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.model.load_detection import Change
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
+from decentral.torch.loop.optimizer.learning_rates import Rates
 from decentral.torch.loop.ranks.membership import Attendance, Phase
 from decentral.torch.loop.saving import frozen, model_state, storage
 from decentral.torch.loop.saving import state_migration as migration
@@ -99,6 +101,7 @@ def state_of(training: Training) -> dict[str, Any]:
         state["place"] = training.team.place()
         state["agenda"] = asdict(training.monitor.agenda)
         state["shadow"] = training.shadow.state_dict()
+        state["rates"] = asdict(training.learning_rates.rates)
     return state
 
 
@@ -266,6 +269,8 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
     if "agenda" in state:
         training.monitor.agenda = Agenda(**state["agenda"])
         training.shadow.load_state_dict(state["shadow"])
+    if "rates" in state:
+        training.learning_rates.rates = Rates(**deepcopy(state["rates"]))
     training.clipping.load_sketches(state)
     return fits
 
