@@ -14,17 +14,17 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import lazy, sparse
-from decentral.data.columns import GAP, TRUTH, gist, same_code, too_many_values
+from decentral.data import encoder, lazy, sparse, table_migration
+from decentral.data.columns import gist
 from decentral.data.dataset import is_rounding
-from decentral.data.table import folded
+from decentral.data.encoder import GAP
+from decentral.data.table_source import folded
+from decentral.data.typed_table import TRUTH
 from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 
 Summary = dict[str, Any]
 """JSON values and arrays that describe a site; "path" is its file."""
-DISTINCT = 0.9
-"""The ratio of distinct values to rows at which a text column is taken to hold identifiers."""
 
 
 def check_private(sites: Sequence[Summary]) -> None:
@@ -38,11 +38,10 @@ def check_private(sites: Sequence[Summary]) -> None:
         counts = [
             (n, site["rows"]) for site in sites for own, n in site["texts"].items() if folded(own) == folded(name)
         ]
-        texts, rows = np.sum(counts, axis=0)
-        if texts >= DISTINCT * rows and rows > 20 and max(size for _, size in counts) > 5:
+        if encoder.looks_like_names(counts):
             shown = json.dumps(name, ensure_ascii=False)
             raise DataError(
-                f"column {shown} has a different value in all or most rows of a site, as names and identifiers do: leave it out by "
+                f"column {shown} has many values with few rows each, as names and identifiers do: leave it out by "
                 f"data.drop = [{shown}], or to one-hot encode it, set data.categorical = [{shown}]"
             )
 
@@ -55,7 +54,7 @@ def differ_in_order(headers: Sequence[list[str]]) -> bool:
     return all(sorted(header) == sorted(first) for header in headers)
 
 
-def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
+def inputs(sites: Sequence[Summary], notes: list[str], is_lenient: bool = False) -> list[dict[str, Any]]:
     """Return the common columns in the form of `Dataset.inputs`, in the order of the first site.
 
     The "mean" of a numeric column that has gaps at any site is None, until `with_means` sets it.
@@ -71,7 +70,6 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
             )
     if not first["inputs"]:
         return []
-    rows = sum(site["rows"] for site in sites)
     if all(site["inputs"] is first["inputs"] for site in sites):
         sites = sites[:2]  # The others would add nothing.
     _check_names(sites, [[one["name"] for one in site["inputs"]] for site in sites])
@@ -100,12 +98,7 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
                 f'"{text}" in {listed(kinds["text"], 3)}: use the same type at all sites, or if these are categories set {force}'
             )
         elif "text" in kinds:
-            values = _categories(f"column {name}", forms, sites, notes)
-            if too_many_values(len(values), rows) and not column.get("forced"):
-                faults.append(
-                    f"column {name} has {len(values)} distinct values in {rows} rows, as names and identifiers do: "
-                    f"leave it out by data.drop, or set {force}"
-                )
+            values = _categories(f"column {name}", forms, sites, notes, is_lenient)
             agreed.append({"name": column["name"], "values": values})
         elif any("mean" in form or is_empty(form) for form in forms):
             agreed.append({"name": column["name"], "mean": None})
@@ -116,13 +109,17 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
     return agreed
 
 
-def _categories(what: str, forms: list[dict[str, Any]], sites: Sequence[Summary], notes: list[str]) -> list[str]:
+def _categories(
+    what: str, forms: list[dict[str, Any]], sites: Sequence[Summary], notes: list[str], is_lenient: bool
+) -> list[str]:
     """Return the values that a text column has at any site, sorted, and warn of doubtful spellings."""
-    spellings = {value for form in forms for value in form["values"]}
-    lists = [[same_code(value, spellings) for value in form["values"]] for form in forms]
+    key = (lambda value: table_migration.meaning(spelled(value))) if is_lenient else encoder.meaning
+    values = encoder.common_values([form["values"] for form in forms], key)
+    common = encoder.common_spellings((value for form in forms for value in form["values"]), key)
     filled = [i for i, form in enumerate(forms) if not is_empty(form)]
-    _note_spellings(what, [lists[i] for i in filled], [sites[i] for i in filled], notes)
-    return _union(lists)
+    lists = [[common[value] for value in forms[i]["values"]] for i in filled]
+    _note_spellings(what, lists, [sites[i] for i in filled], notes)
+    return values
 
 
 def is_empty(column: dict[str, Any]) -> bool:

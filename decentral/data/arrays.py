@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from decimal import Decimal
 from hashlib import sha256
 from typing import Any
 
@@ -15,7 +16,7 @@ from decentral.state import Array
 
 
 def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
-    """Convert the objects "X" and "y", and optionally "agent", "group" and "sample_weight". Raises DataError.
+    """Convert the objects "X" and "y", and optionally "agent", "group", "sample_weight" and "columns". Raises DataError.
 
     With `on_demand`, a large dense X becomes `lazy.Rows`, which converts only the rows that are read.
     """
@@ -23,11 +24,10 @@ def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
 
     if not {"X", "y"} <= objects.keys():
         raise DataError(f"data has only {' and '.join(objects)}: give both X (rows, features) and y (rows,)")
+    objects = dict(objects)
+    names = objects.pop("columns", [])
     for key, values in objects.items():
         masks.refuse(values, f"data: {key}")
-    X = sparse.of_frame(objects["X"])
-    names = [*getattr(X, "columns", ())]
-    _check_numeric(X, names)
     given = {key: as_array(values) for key, values in objects.items() if key not in ("X", "y", sample_weights.KEY)}
     given["y"] = as_labels(objects["y"], "data: y")
     for key, array in given.items():
@@ -36,11 +36,11 @@ def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
     y = given["y"]
     if y.shape[1:] == (1,):
         y = y[:, 0]
-    X = as_array(X)
+    X = as_array(objects["X"])
     if on_demand:
         X = lazy.of_array(X)
     raw = checked(Raw(X, y, owner=given.get("agent"), group=given.get("group")), "data")
-    if all(isinstance(name, str) for name in names) and len(set(names)) == len(names):
+    if len(set(names)) == len(names):
         raw.columns = tuple(names)
     if sample_weights.KEY in objects:
         raw.weights = sample_weights.checked(objects[sample_weights.KEY], len(y), f"data: {sample_weights.KEY}")
@@ -76,7 +76,11 @@ def as_array(values: Any) -> Array:
     if sparse.is_sparse(values):
         return values  # type: ignore[no-any-return]
     array = np.asarray(values)
-    return np.array(array.tolist()) if array.dtype == object else array
+    if array.dtype != object:
+        return array
+    if any(isinstance(cell, Decimal) for cell in array.flat):
+        return array.astype(np.float64)
+    return np.array(array.tolist())
 
 
 def as_labels(values: Any, name: str) -> Array:
@@ -84,11 +88,3 @@ def as_labels(values: Any, name: str) -> Array:
     if sparse.is_sparse(values):
         return as_array(values)
     return as_array(byte_strings.decoded(np.asarray(values), name))
-
-
-def _check_numeric(frame: Any, names: list[Any]) -> None:
-    """Raise DataError if one of these columns of a frame does not hold numbers."""
-    kinds = {name: as_array(frame[name]).dtype for name in names}
-    if bad := [f'the column "{name}" of X has type {kind}' for name, kind in kinds.items() if kind.kind not in "iufb"]:
-        how = "to have text encoded, give a pandas frame"
-        raise DataError(f"data: {'; '.join(bad)}: all features must be numbers; {how}")

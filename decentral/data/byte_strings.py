@@ -14,16 +14,7 @@ def decoded(array: Array, name: str) -> Array:
     """Return labels with text in place of byte strings. Raises DataError, which begins with `name`."""
     if not _has_bytes(array):
         return array
-    return np.array(_texts(array, name)).reshape(array.shape)
-
-
-def decode_column(frame: Any, position: int, name: str) -> None:
-    """Replace the byte strings in a column of a pandas frame by text. Missing cells stay missing."""
-    if frame.dtypes.iloc[position].kind not in "OS":
-        return
-    cells = frame.iloc[:, position].to_numpy(object)
-    if _has_bytes(cells):
-        frame.isetitem(position, np.array(_texts(cells, name), object))
+    return np.array(texts(array.ravel().tolist(), name)).reshape(array.shape)
 
 
 def _has_bytes(array: Array) -> bool:
@@ -32,8 +23,8 @@ def _has_bytes(array: Array) -> bool:
     return array.dtype.kind == "S"
 
 
-def _texts(array: Array, name: str) -> list[Any]:
-    cells = array.ravel().tolist()
+def texts(cells: list[Any], name: str) -> list[Any]:
+    """Replace the byte strings in a list by text, and return it."""
     for row, cell in enumerate(cells):
         if not isinstance(cell, bytes):
             continue
@@ -44,4 +35,4 @@ def _texts(array: Array, name: str) -> list[Any]:
                 f"{name} has {cell!r:.60} in row {row}, which is not UTF-8 text: decode the values with their "
                 'encoding, as in [value.decode("latin-1") for value in values]'
             ) from None
-    return cells  # type: ignore[no-any-return]
+    return cells

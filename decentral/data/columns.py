@@ -1,40 +1,28 @@
-"""Convert the cells of tables to features and labels: numbers, Booleans, one-hot encoded text, and missing values."""
+"""Turn a typed table into samples: give its columns their roles, settle their gaps, and refuse what is unclear."""
 
 from __future__ import annotations
 
 import re
-import unicodedata
-from collections.abc import Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
-from itertools import islice
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import numpy as np
 
-from decentral.data import doubts, lazy, limits, scratch
+from decentral.data import doubts, encoder, table_migration
 from decentral.data.dataset import Raw
+from decentral.data.doubts import Identifier
+from decentral.data.encoder import GAP, Input
 from decentral.data.nodes import Nodes
-from decentral.data.spool import Lists, Shelf
-from decentral.data.table import Table, as_float, is_number
+from decentral.data.table_source import Source
+from decentral.data.typed_table import NULL, TRUTH, Column, Kind, TypedTable, is_marker, is_number
 from decentral.errors import DataError, listed
 from decentral.state import Array
 
-MOST_VALUES = 1000
-"""A text column with more distinct values than this is encoded only if data.categorical lists it."""
-CHUNK = 1 << 12
-"""Cells that are held as strings at a time: few enough for the processor's cache."""
-CELL_BYTES = 64
-"""The typical memory of a cell as a string."""
-MISSING = {"", "na", "n/a", "nan", "null", "?", "<na>", "#n/a", "#nv", "#div/0!", "#value!", "#ref!", "#num!", "#name?"}
-TRUTH = {"false": 0.0, "true": 1.0}
 NUMERIC = re.compile(
     r"(?!'?\d+ ?[-–] ?\d+'?$|'?\d+(st|nd|rd|th)\b)([-+−–(<>=~'$€£¥\s]*[.,]?\d|[-+]?inf(inity)?$)", re.I
 )
 """The start of a cell that is meant as a number or a date. Ranges such as 20-29 and ordinals are categories, also in single quotes."""
-THOUSANDS = {mark: re.compile(rf"[-+−]?[1-9]\d{{0,2}}[{mark}]\d{{3}}") for mark in ",."}
-"""Numbers whose comma or point may be a thousands separator."""
-PADDED = re.compile(r"\n *(0\d+) *\n")
-"""A line of digits that begins with a zero, as codes do."""
 KINDS = {
     "a date or a time": re.compile(
         r"\d{1,4}([-/.])\w{1,3}\1\d{1,4}\b|\d{4}[-/ ]?[QW]\d|\d{4}[-/]\d\d$|\d\d?:\d\d|\d\d? [A-Z][a-z]+ \d{4}"
@@ -44,31 +32,29 @@ KINDS = {
     "a numbered category": re.compile(r"\d+ ?[-.:)=] ?[^\W\d]"),
 }
 """Patterns for cells that start like numbers but are not, keyed by their description in error messages."""
-GAP = "(missing)"
-"""The value that data.missing = "fill" gives to the empty cells of a text column."""
-POINT_ZERO = re.compile(r"(?<=\d)[.,]0$")
-"""The ending that pandas gives to the whole numbers of a column that has gaps."""
 
 
 @dataclass(frozen=True)
 class Roles:
-    """The roles of a table's columns, which are given by index.
+    """The roles of a table's columns, which are given by position.
 
     Attributes:
         label: The column of labels.
         group: The column of groups, if any.
         dropped: The columns that are not read.
         categorical: The columns that are one-hot encoded whatever they hold.
-        strings: The columns whose cells are text even if they spell numbers.
+        numeric: The columns that are features even if they look like identifiers.
         may_name_agents: Whether a column "agent" may assign the rows to agents.
+        is_lenient: Whether the table is read for a run that version 0.16.0 or an earlier one began.
     """
 
     label: int
     group: int | None
     dropped: set[int]
     categorical: set[int]
-    strings: set[int] = field(default_factory=set)
+    numeric: set[int]
     may_name_agents: bool = True
+    is_lenient: bool = False
 
 
 def check_missing(missing: Any) -> None:
@@ -79,382 +65,271 @@ def check_missing(missing: Any) -> None:
         )
 
 
-def same_code(value: str, values: Container[str]) -> str:
-    """Return "1" for the category "1.0" if `values` has both. Return any other value as it is."""
-    whole = POINT_ZERO.sub("", value)
-    if whole in values and is_number(value):
-        return whole
-    return value
-
-
-def too_many_values(values: int, rows: int) -> bool:
-    """Whether a column has too many distinct values to be one-hot encoded without data.categorical."""
-    return values > min(MOST_VALUES, max(20, rows // 2))
-
-
-class Text:
-    """A text column, stored as its sorted distinct `values` and, in `codes`, each row's index into them."""
-
-    def __init__(self, cells: list[str], codes: Array):
-        spelled: dict[str, str] = {}  # macOS stores accents as separate characters
-        cells = [spelled.setdefault(unicodedata.normalize("NFKC", cell), cell) for cell in map(str.strip, cells)]
-        self.values = sorted({cells[code] for code in np.unique(codes).tolist()})
-        place = {value: i for i, value in enumerate(self.values)}
-        self.codes = np.array([place.get(cell, -1) for cell in cells], np.int64)[codes]
-
-    @classmethod
-    def of_chunks(cls, chunks: Iterable[Sequence[str]]) -> Text:
-        seen: dict[str, int] = {}
-        codes = np.fromiter((seen.setdefault(cell, len(seen)) for chunk in chunks for cell in chunk), np.int64)
-        return cls(list(seen), codes)
-
-    def rows(self, marked: list[bool]) -> Array:
-        """Return the indices of the rows whose value is marked. `marked` has one flag for each of `values`."""
-        return np.flatnonzero(np.array(marked, bool)[self.codes])
-
-    def cell(self, row: int) -> str:
-        return self.values[self.codes[row]]
-
-
-class Texts(Shelf[int, Any]):
-    """A shelf of text columns."""
-
-    def __setitem__(self, column: int, text: Text) -> None:
-        super().__setitem__(column, [text.values, text.codes])
-
-    def __getitem__(self, column: int) -> Text:
-        text = Text.__new__(Text)  # The values are normalized and sorted already.
-        text.values, text.codes = super().__getitem__(column)
-        return text
-
-
-class Columns:
-    """The selected columns of a table, with the rows of its test table appended.
-
-    Each column is in `numbers` or `texts`, under its index in the first table. Of a large table, only the column in
-    use is in memory.
+def samples(table: TypedTable, roles: Roles, missing: str, regression: bool, nodes: Nodes | None = None) -> Raw:
+    """Encode a table as samples.
 
     Args:
-        parts: Each table, with the indices that the selected columns have in it.
-        verbatim: The columns that are kept as text even if they hold numbers.
-    """
-
-    def __init__(self, parts: list[tuple[Table, list[int]]], verbatim: set[int]):
-        self.parts, (self.table, chosen) = parts, parts[0]
-        numeric = [column for column in chosen if column not in verbatim]
-        numbers: Lists[bytes] = Lists()
-        texts: Lists[Sequence[str]] = Lists()
-        points: dict[int, tuple[int, str]] = {}
-        self.padded: dict[int, str] = {}
-        """An example cell for each numeric column that has leading zeros."""
-        self.means: dict[int, float] = {}
-        """The fill value of each numeric column whose empty cells were filled."""
-        self.known: dict[int, int] = {}
-        """The number of cells from which each of `means` is computed."""
-        lines, origin, count = [], [], 0
-
-        def collect(cells: dict[int, tuple[str, ...]], columns: set[int]) -> None:
-            for column in columns:
-                texts.append(column, cells[column], CELL_BYTES * len(cells[column]))
-
-        for part, at, cells in self._chunks():
-            lines.append(np.array(at))
-            origin.append(np.full(len(at), part, np.int8))
-            collect(cells, verbatim)
-            for column in list(numeric):
-                if (found := _floats(cells[column])) is None:
-                    numeric.remove(column)
-                    continue
-                numbers.append(column, found.tobytes(), found.nbytes)
-                joined = "\n".join(("", *cells[column], ""))
-                if column not in self.padded and (padded := PADDED.search(joined)):
-                    self.padded[column] = padded[1]
-                if column not in points and "." in joined:
-                    pointed = [(count + i, cell.strip()) for i, cell in enumerate(cells[column]) if "." in cell]
-                    points[column] = next((p for p in pointed if not THOUSANDS["."].fullmatch(p[1])), pointed[0])
-            count += len(at)
-        self.lines, self.origin = np.concatenate(lines), np.concatenate(origin)
-        self.numbers: Shelf[int, Array] = Shelf()
-        for column in numeric:
-            self.numbers[column] = np.frombuffer(b"".join(numbers.read(column)))
-        self.points = {c: (self.where(row, c), cell) for c, (row, cell) in points.items() if c in self.numbers}
-        """For numeric columns, the location and text of a cell with a point, preferably an unambiguous decimal point."""
-        others = {*chosen} - verbatim - {*numeric}
-        if others:  # a second pass, so that numbers are never kept as strings
-            for _, _, cells in self._chunks():
-                collect(cells, others)
-        self.texts = Texts()
-        for column in chosen:
-            if column not in self.numbers:
-                self.texts[column] = Text.of_chunks(texts.read(column))
-
-    def _chunks(self) -> Iterator[tuple[int, tuple[int, ...], dict[int, tuple[str, ...]]]]:
-        """Yield chunks of rows as the index of their table, their line numbers, and the cells of each column."""
-        for part, (table, chosen) in enumerate(self.parts):
-            rows = table.rows()
-            while chunk := list(islice(rows, max(64, CHUNK // len(table.first)))):
-                lines, cells = zip(*chunk, strict=True)
-                columns = list(zip(*cells, strict=True))
-                yield part, lines, {c: columns[own] for c, own in zip(self.parts[0][1], chosen, strict=True)}
-
-    def keep(self, rows: Array) -> None:
-        """Keep only these rows."""
-        self.lines, self.origin = self.lines[rows], self.origin[rows]
-        for column, values in self.numbers.items():
-            self.numbers[column] = values[rows]
-        for column, text in self.texts.items():
-            self.texts[column] = Text(text.values, text.codes[rows])
-
-    def where(self, row: int, column: int) -> str:
-        other = f" of {self.parts[1][0].path}" if self.origin[row] else ""
-        return f"{self.table.row_word} {self.lines[row]}{other}, column {self.table.name(column)}"
-
-
-def _floats(cells: tuple[str, ...]) -> Array | None:
-    """The cells as finite numbers, or None if one is not."""
-    try:
-        found = np.fromiter(map(float, cells), np.float64, len(cells))
-    except ValueError:
-        return None
-    return found if np.isfinite(found).all() and "_" not in "".join(cells) else None
-
-
-def samples(
-    parts: list[tuple[Table, list[int]]], roles: Roles, missing: str, regression: bool, nodes: Nodes | None = None
-) -> Raw:
-    """Encode a table and its optional test table as samples.
-
-    Args:
-        parts: As in `Columns`.
         missing: The value of data.missing.
         nodes: The nodes that a column "agent" may name.
 
     Raises:
         DataError: If columns cannot be encoded. One message covers the faulty columns.
     """
-    label, group, categorical = roles.label, roles.group, roles.categorical
-    columns = Columns(parts, {label, *categorical, *roles.strings, *([] if group is None else [group])})
-    table = columns.table
-    agent = None
-    if roles.may_name_agents:
-        agent = _agent(columns, [c for c in parts[0][1] if c not in (label, group)], categorical, nodes)
-    unused = _blank(columns)
-    features = [c for c in parts[0][1] if c not in (label, group, agent) and c not in unused]
+    source, columns, label = table.source, table.columns, roles.label
+    for position in roles.categorical:
+        columns[position] = replace(columns[position], is_categorical=True)
+    features = [
+        c for c in columns if c not in (label, roles.group) and (source.first[c] or not columns[c].nulls().all())
+    ]
+    agent = _agent(table, features, roles, nodes)
+    features = [c for c in features if c != agent]
     if not features:
-        raise DataError(f"{table.path}: the table has a label column but no feature columns")
-    needed = {label, agent, *([] if missing == "fill" else features)}
-    gaps = _gaps_by_column(columns, needed, {*categorical, agent})
-    faults, remedies = _drop_incomplete(columns, gaps, missing, features)
-    numeric = [c for c in columns.texts if c not in (*categorical, *unused, group, agent)]
-    checked = [c for c in numeric if c != label or regression]
-    texts = [(c, fault) for c in checked for fault in _faults(columns, c, c == label, c in roles.strings)]
-    numeric = [c for c in numeric if c not in roles.strings and _are_numbers(columns.texts[c])]
-    faults += [*texts, *_ambiguous(columns, numeric)]
-    if faults:
-        raise DataError(_refusal(table, roles, faults, {c for c, _ in texts} - {label}, remedies))
-    _parse_numbers(columns, numeric, label)
-    if missing == "fill":
-        _fill(columns, features, categorical)
-    owner = None if agent is None else _owner(columns, agent)
-    _merge_codes(columns, features)
-    X, names, inputs = _features(columns, features, categorical)
+        raise DataError(f"{source.path}: the table has a label column but no feature columns")
+    features, identifiers = _without_row_numbers(table, features, roles)
+
+    gaps = {label: _gaps(columns[label], has_markers=not columns[label].is_categorical)}
+    if agent is not None:
+        gaps[agent] = _gaps(columns[agent], has_markers=False)
+    if missing != "fill":
+        gaps |= {c: _feature_gaps(columns[c], missing) for c in features}
+    faults, remedies = _drop_incomplete(table, {c: rows for c, rows in gaps.items() if len(rows)}, missing, features)
+    unclear = {c: fault for c in features if (fault := _fault(table, c, roles.is_lenient))} | identifiers
+    if regression and label not in roles.categorical and (fault := not_a_number(table, label, is_target=True)):
+        faults.append((label, fault))
+    if faults or unclear:
+        raise DataError(_refusal(source, roles, [*faults, *unclear.items()], {*unclear}, {*identifiers}, remedies))
+
+    inputs, known = _settle(table, features, roles, missing)
+    loaders = tuple(partial(columns.__getitem__, c) for c in features)
+    labels = _labels(table, roles)
     return Raw(
-        X,
-        _labels(columns, label, label in categorical),
-        owner=owner,
-        group=None if group is None else np.array(columns.texts[group].values)[columns.texts[group].codes],
-        held=int(columns.origin.sum(dtype=np.int64)),
-        columns=names if table.header else (),
-        inputs=inputs,
-        known={features.index(c): count for c, count in columns.known.items()},
+        encoder.dense_features((load() for load in loaders), inputs, len(table.lines), source.path),
+        labels,
+        owner=None if agent is None else _owner(columns[agent]),
+        group=None if roles.group is None else _texts(columns[roles.group]),
+        held=table.held,
+        columns=tuple(encoder.feature_names(inputs)) if source.header else (),
+        inputs=tuple(inputs) if any(len(one) > 1 for one in inputs) else (),
+        known=known,
+        from_floats=labels.dtype.kind == "f" and _has_floats(columns[label]),
+        typed_columns=loaders if source.is_site else (),
     )
 
 
-def _merge_codes(columns: Columns, features: list[int]) -> None:
-    """Give the categories 1 and 1.0 of a text column one spelling."""
-    for c in features:
-        if c not in columns.numbers:
-            text = columns.texts[c]
-            values = set(text.values)
-            merged = [same_code(value, values) for value in text.values]
-            if merged != text.values:
-                columns.texts[c] = Text(merged, text.codes)
+def _has_floats(column: Column) -> bool:
+    """Whether numbers have the type of floats, or are written like them."""
+    return column.cells.dtype.kind == "f" or any("." in value or "," in value for value in column.texts)
 
 
-def _blank(columns: Columns) -> set[int]:
-    """Return the columns that have neither a name nor a value."""
-    return {c for c in columns.texts if not columns.table.first[c] and columns.texts[c].values == [""]}
+def _texts(column: Column) -> Array:
+    column = column.coded()
+    return column.by_row(column.texts, "")
 
 
-def _parse_numbers(columns: Columns, numeric: list[int], label: int) -> None:
-    """Add these text columns to `columns.numbers`, with NaN for missing values. Labels that are codes stay text."""
-    for c in numeric:
-        text = columns.texts[c]
-        if c != label or not _are_codes(text.values):
-            values = [np.nan if value.lower() in MISSING else as_float(value) for value in text.values]
-            columns.numbers[c] = np.array(values)[text.codes]
+def _without_row_numbers(table: TypedTable, features: list[int], roles: Roles) -> tuple[list[int], dict[int, str]]:
+    """Leave out the columns that surely number the rows. Return the others, and the faults of those that may do so."""
+    source = table.source
+    kept = []
+    faults = {}
+    for position in features:
+        column = table.columns[position].typed()
+        found = None
+        if column.values is None and not column.is_categorical and position not in roles.numeric:
+            header = source.first[position] if source.header else None
+            found = doubts.identifier(header, column.cells[: table.training_rows])
+        name = source.name(position)
+        is_last_chance = not kept and position == features[-1]
+        if found and (found is Identifier.POSSIBLE or roles.is_lenient or is_last_chance):
+            source.note(
+                f"column {name} looks like an identifier and counts as a feature; to leave it out: data.drop = [{name}]"
+            )
+        elif found is Identifier.CERTAIN:
+            source.note(
+                f"column {name} numbers the rows and is left out; if it is a feature, set data.numeric = [{name}]"
+            )
+            continue
+        elif found is Identifier.LIKELY:
+            faults[position] = f"column {name}: it looks like row numbers or identifiers"
+        kept.append(position)
+    return kept, faults
 
 
-def _gaps_by_column(columns: Columns, needed: set[int | None], only_empty: set[int | None]) -> dict[int, Array]:
-    """Map each `needed` column that lacks values to those rows. In the columns `only_empty`, a word such as NA is a value."""
-    gaps = {c: _gaps(text, c in only_empty) for c, text in columns.texts.items() if c in needed}
-    return {c: rows for c, rows in gaps.items() if len(rows)}
+def _gaps(column: Column, has_markers: bool) -> Array:
+    """Return the rows in which a value is missing. With `has_markers`, a word such as NA is no value."""
+    if column.values is None:
+        return np.flatnonzero(column.nulls())
+    is_gap = is_marker if has_markers else lambda value: not value.strip()
+    return np.flatnonzero(column.by_row(map(is_gap, column.values), True))
 
 
-def _gaps(text: Text, only_empty: bool) -> Array:
-    """Return the rows in which a value is missing."""
-    return text.rows([not value if only_empty else value.lower() in MISSING for value in text.values])
-
-
-def _are_numbers(text: Text) -> bool:
-    return all(is_number(value) or value.lower() in MISSING for value in text.values)
+def _feature_gaps(column: Column, missing: str) -> Array:
+    """Declared text has nulls for its gaps. Its words stand for gaps only if data.missing says what to do with these."""
+    if column.kind is Kind.TEXT and missing == "refuse":
+        return np.flatnonzero(column.nulls())
+    return _gaps(column, has_markers=not column.is_categorical)
 
 
 def _drop_incomplete(
-    columns: Columns, gaps: dict[int, Array], missing: str, features: list[int]
+    table: TypedTable, gaps: dict[int, Array], missing: str, features: list[int]
 ) -> tuple[list[tuple[int, str]], list[str]]:
     """Leave out the rows of `gaps` if data.missing allows it. Otherwise return each column's fault, and the remedies."""
     if not gaps:
         return [], []
-    table, count = columns.table, len(columns.lines)
+    source, count = table.source, len(table.lines)
     incomplete = np.unique(np.concatenate([*gaps.values()]))
     complete = np.setdiff1d(np.arange(count), incomplete)
     can_fill = any(c in features and len(rows) < count for c, rows in gaps.items())
     fill = ['To keep rows that lack a feature, set data.missing = "fill"'] if can_fill else []
-    if missing != "refuse" and not columns.origin[complete].all():
+    if missing != "refuse" and (complete < table.training_rows).any():
         worst = max(gaps, key=lambda c: len(gaps[c]))
-        cause = f"{len(gaps[worst])} of them in column {table.name(worst)}"
-        table.note(". ".join([f"{len(incomplete)} of {count} rows have empty cells and are left out, {cause}", *fill]))
-        columns.keep(complete)
+        cause = f"{len(gaps[worst])} of them in column {source.name(worst)}"
+        source.note(". ".join([f"{len(incomplete)} of {count} rows have empty cells and are left out, {cause}", *fill]))
+        table.keep(complete)
         return [], []
     faults = []
     for c, rows in gaps.items():
-        cell = columns.texts[c].cell(rows[0])
+        cell = table.columns[c].cell(rows[0])
         what = f'"{cell}" is not a finite number, and marks a missing value' if cell else "it is empty"
         if len(rows) == count:
             what += f", as in all {count} rows"
         expected = "number or value" if c in features else "label"
-        faults.append((c, f"{columns.where(rows[0], c)}: {what}: write a {expected}"))
+        faults.append((c, f"{table.where(rows[0], c)}: {what}: write a {expected}"))
     drop = f'Or leave out the {len(incomplete)} rows with empty cells by data.missing = "drop"'
     return faults, [drop, *fill] if len(complete) else fill
 
 
-def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
-    """Give missing numbers the mean of their column in the first table, and missing texts the value GAP.
+def not_a_number(table: TypedTable, position: int, is_target: bool = False) -> str:
+    """Describe the first cell that is no number in a column that is meant to hold numbers or dates, or return "".
 
-    A site's column without any value counts as text, until the other sites tell its type.
+    Args:
+        is_target: Whether the column holds regression targets, which must be numbers.
     """
-    table, filled = columns.table, []
-    for c in (c for c in features if c in columns.texts):
-        text = columns.texts[c]
-        rows = _gaps(text, c in categorical)
-        if not len(rows):
-            continue
-        known = np.setdiff1d(np.flatnonzero(columns.origin == 0), rows)
-        if table.is_site and len(rows) == len(text.codes) and c in columns.numbers:
-            del columns.numbers[c]
-        if not len(known) and (c in columns.numbers or not table.is_site):
-            raise DataError(
-                f"{table.path}: column {table.name(c)} has no value to fill its cells with: list it in data.drop"
-            )
-        if c in columns.numbers:
-            values = columns.numbers[c]
-            values[rows] = columns.means[c] = float(values[known].mean())
-            columns.numbers[c] = values
-            columns.known[c] = len(known)
-            filled.append(f"{len(rows)} in column {table.name(c)} with the mean {columns.means[c]:g}")
-        else:
-            codes = text.codes.copy()
-            codes[rows] = len(text.values)
-            columns.texts[c] = Text([*text.values, GAP], codes)
-            if len(known):
-                filled.append(f'{len(rows)} in column {table.name(c)} with the value "{GAP}"')
-            else:
-                filled.append(f"all {len(rows)} in column {table.name(c)}")
-    if filled:
-        table.note(f"empty cells are filled: {listed(filled)}")
+    column = table.columns[position]
+    is_undecided = column.kind in (Kind.CELLS, Kind.NUMBERS) and not column.is_categorical
+    if column.values is None or column.kind is Kind.BOOLEANS or not (is_undecided or is_target):
+        return ""
+    present = [not is_marker(value) for value in column.values]
+    wrong = np.flatnonzero(column.by_row((not is_marker(one) and not is_number(one) for one in column.values), False))
+    numeric = [NUMERIC.match(value) is not None for value in column.values]
+    has_numeric_rows = 2 * column.by_row(numeric, False).sum() >= column.by_row(present, False).sum()
+    if not len(wrong) or not (is_target or 2 * sum(numeric) >= sum(present) or has_numeric_rows):
+        return ""
+    cell = " ".join(column.cell(wrong[0]).split())[:40]
+    kind = next((kind for kind, pattern in KINDS.items() if pattern.match(cell)), "")
+    what = f"is {kind}" if kind else "is not a finite number"
+    if is_target:
+        what += ", and regression needs numbers"
+    elif not kind:
+        what += ": write a number"
+        if NUMERIC.match(cell):
+            what += " without units or thousands separators"
+    if wrong.tolist() == [0] and not table.source.header:
+        what += ", or set data.header = true"
+    return f'{table.where(wrong[0], position)}: "{cell}" {what}'
 
 
-def _refusal(table: Table, roles: Roles, faults: list[tuple[int, str]], texts: set[int], remedies: list[str]) -> str:
+def _fault(table: TypedTable, position: int, is_lenient: bool) -> str:
+    """Return why a feature can be read neither as numbers nor as categories, or ""."""
+    if fault := not_a_number(table, position):
+        return fault
+    column = table.columns[position].typed()
+    count, rows = len(column.texts), len(column.cells)
+    if column.is_categorical or is_lenient or not encoder.looks_like_names([(count, rows)]):
+        return ""
+    numbers = "; if they are numbers, give the column a numeric type" if all(map(is_number, column.texts)) else ""
+    name = table.source.name(position)
+    return f"column {name}: it has {count} distinct values in {rows} rows, as names and identifiers do{numbers}"
+
+
+def _refusal(
+    source: Source,
+    roles: Roles,
+    faults: list[tuple[int, str]],
+    unclear: set[int],
+    numbers: set[int],
+    remedies: list[str],
+) -> str:
     """Return one message for all faults. The suggested lists include the keys' current values, so they can be pasted.
 
     Args:
-        texts: The faulty columns that data.categorical would make readable.
+        unclear: The faulty columns that data.categorical would make readable.
+        numbers: Those that data.numeric would.
         remedies: Advice to append.
     """
 
     def names(columns: set[int]) -> str:
-        return f"[{', '.join(map(table.name, sorted(columns)))}]"
+        return f"[{', '.join(map(source.name, sorted(columns)))}]"
 
     found = [fault for _, fault in sorted(faults)]
-    sentences = [f"{table.path}, {listed(found, 12, '; ')}"]
-    if texts:
-        sentences.append(f"To one-hot encode the values, set data.categorical = {names(roles.categorical | texts)}")
+    sentences = [f"{source.path}, {listed(found, 12, '; ')}"]
+    if unclear:
+        sentences.append(f"To one-hot encode the values, set data.categorical = {names(roles.categorical | unclear)}")
+    if numbers:
+        sentences.append(f"To keep the numbers, set data.numeric = {names(roles.numeric | numbers)}")
     if bad := {c for c, _ in faults} - {roles.label}:
         sentences.append(f"Or leave out columns by data.drop = {names(roles.dropped | bad)}")
     return ". ".join([*sentences, *remedies])
 
 
-def _faults(columns: Columns, column: int, target: bool, is_string: bool) -> Iterator[str]:
-    """Yield the reason, if any, why a column can be read neither as numbers nor as categories.
+def _settle(table: TypedTable, features: list[int], roles: Roles, missing: str) -> tuple[list[Input], dict[int, int]]:
+    """Give the features their final types, and fill their gaps. Return their inputs, and `Raw.known`."""
+    source = table.source
+    inputs: list[Input] = []
+    known = {}
+    filled = []
+    encoded = []
+    for position in features:
+        given = table.columns[position]
+        column, name = given.typed(), source.name(position)
+        if column.is_categorical:
+            column = column.coded()
+        mean: Input = {}
+        if missing == "fill" and len(gaps := _feature_gaps(given, missing)):
+            present = np.setdiff1d(np.arange(table.training_rows), gaps)
+            is_left_to_sites = source.is_site and (column.values is not None or len(gaps) == len(table.lines))
+            if not len(present) and not is_left_to_sites:
+                raise DataError(
+                    f"{source.path}: column {name} has no value to fill its cells with: list it in data.drop"
+                )
+            if column.values is None and len(present):
+                mean["mean"] = float(column.numbers()[present].mean())
+                known[len(inputs)] = len(present)
+                column = replace(column, cells=np.where(column.nulls(), mean["mean"], column.cells))
+                filled.append(f"{len(gaps)} in column {name} with the mean {mean['mean']:g}")
+            else:
+                column = _with_gaps_named(column.coded(), gaps)
+                filled.append(
+                    f'{len(gaps)} in column {name} with the value "{GAP}"'
+                    if len(present)
+                    else f"all {len(gaps)} in column {name}"
+                )
+        if column.kind is Kind.CELLS or (roles.is_lenient and column.values):
+            key = table_migration.meaning if roles.is_lenient else encoder.meaning
+            column = column.respelled(list(encoder.common_spellings(column.texts, key).values()))
+        if column is not given:
+            table.columns[position] = column
+        inputs.append(encoder.input_of(source.first[position] if source.header else "", column) | mean)
+        if "values" in inputs[-1]:
+            _note_spellings(source, position, column)
+            if position not in roles.categorical:
+                encoded.append(f"{name} ({len(column.texts)} values)")
+        elif padded := next((value for value in given.texts if re.fullmatch(r"0\d+", value)), None):
+            source.note(
+                f'column {name} is read as numbers, although "{padded}" looks like a code; if it is one, list it in data.categorical'
+            )
+    if filled:
+        source.note(f"empty cells are filled: {listed(filled)}")
+    if encoded and not source.is_site:  # the sites report their common encoding together
+        source.note(f"text columns are one-hot encoded: {', '.join(encoded)}")
+    return inputs, known
 
-    Args:
-        target: Whether the column holds regression targets, which must be numbers.
-        is_string: Whether the file declares the column as text.
-    """
-    text, name = columns.texts[column], columns.table.name(column)
-    present = [value.lower() not in MISSING for value in text.values]
-    wrong = text.rows([filled and not is_number(value) for filled, value in zip(present, text.values, strict=True)])
-    if not len(wrong) and not is_string:
-        return
-    numeric = [NUMERIC.match(value) is not None for value in text.values]
-    rows = len(text.rows(present))
-    if len(wrong) and (target or 2 * sum(numeric) >= sum(present) or 2 * len(text.rows(numeric)) >= rows):
-        cell = " ".join(text.cell(wrong[0]).split())[:40]
-        kind = next((kind for kind, pattern in KINDS.items() if pattern.match(cell)), "")
-        what = f"is {kind}" if kind else "is not a finite number"
-        if target:
-            what += ", and regression needs numbers"
-        elif not kind:
-            what += ": write a number"
-            if NUMERIC.match(cell):
-                what += " without units or thousands separators"
-        is_only_first_row = len(wrong) == 1 and columns.lines[wrong[0]] == columns.table.line
-        if is_only_first_row and not columns.table.header:
-            what += ", or set data.header = true"
-        yield f'{columns.where(wrong[0], column)}: "{cell}" {what}'
-    elif too_many_values(sum(present), rows):
-        numbers = "" if len(wrong) else "; if they are numbers, give the column a numeric type"
-        yield f"column {name}: it has {sum(present)} distinct values in {rows} rows, as names and identifiers do{numbers}"
 
-
-def _ambiguous(columns: Columns, numeric: list[int]) -> Iterator[tuple[int, str]]:
-    """Yield each column, with a message, in which a number such as 1,644 or 1.644 may have a thousands separator.
-
-    In a semicolon-separated table without other evidence, such a number is read as a decimal, with a warning.
-    """
-    marked: dict[str, dict[int, tuple[str, str]]] = {",": {}, ".": dict(columns.points)}
-    for c in numeric:
-        text = columns.texts[c]
-        for mark, found in marked.items():
-            has = [mark in value for value in text.values]
-            sure = [one and not THOUSANDS[mark].fullmatch(value) for one, value in zip(has, text.values, strict=True)]
-            if len(rows := text.rows(sure if any(sure) else has)):
-                found[c] = columns.where(rows[0], c), text.cell(rows[0])
-    advice = "write all numbers with decimal commas, or all with decimal points, and no thousands separators"
-    words = {",": "a comma", ".": "a point"}
-    for mark, other in (",.", ".,"):
-        doubtful = {c: found for c, found in marked[mark].items() if THOUSANDS[mark].fullmatch(found[1])}
-        for c, (place, cell) in doubtful.items():
-            if marked[other]:
-                other_place, example = next(iter(marked[other].values()))
-                conflict = f'"{cell}" in {place} has {words[mark]}, and "{example}" in {other_place} {words[other]}'
-                yield c, f"{conflict}: {advice}"
-            elif mark == "," and columns.table.delimiter != ";" and len(doubtful) == len(marked[mark]):
-                yield c, f'{place}: the comma of "{cell}" may separate thousands: remove it, or write a decimal point'
-            elif columns.table.delimiter == ";" and len(doubtful) == len(marked[mark]):
-                columns.table.note(f'{place}: "{cell}" is read as a decimal fraction; remove any thousands separators')
-                break
+def _with_gaps_named(column: Column, gaps: Array) -> Column:
+    """Give the gaps the value GAP. A site's column without any value counts as text, until the other sites tell its type."""
+    codes = column.cells.copy()
+    codes[gaps] = len(column.texts)
+    kind = Kind.CELLS if column.kind is Kind.CELLS else Kind.TEXT
+    return Column.of_codes(kind, [*column.texts, GAP], codes, column.is_categorical)
 
 
 def _are_codes(labels: list[str]) -> bool:
@@ -462,19 +337,23 @@ def _are_codes(labels: list[str]) -> bool:
     return all(label.isdecimal() for label in labels) and any(len(label) > 1 and label[0] == "0" for label in labels)
 
 
-def _labels(columns: Columns, label: int, categorical: bool) -> Array:
-    if label in columns.numbers:
-        return columns.numbers[label]
-    text = columns.texts[label]
-    _note_spellings(columns, label)
-    words = text.rows([not is_number(value) for value in text.values])
-    measured = len(text.values) > 20 and all(map(NUMERIC.match, text.values))
-    if not categorical and len(words) and (measured or 2 * len(words) < len(text.codes)):
-        columns.table.note(
-            f'{columns.where(words[0], label)}: "{text.cell(words[0])}" is not a plain number, '
+def _labels(table: TypedTable, roles: Roles) -> Array:
+    """Return the labels as numbers or as text. Booleans are 0 and 1, unless a text file spells them."""
+    column = table.columns[roles.label]
+    if roles.label in roles.categorical:
+        return _texts(column)
+    is_numeric = column.kind is Kind.CELLS and all(map(is_number, column.texts)) and not _are_codes(column.texts)
+    if is_numeric or column.kind in (Kind.NUMBERS, Kind.BOOLEANS):
+        return column.numbers()
+    _note_spellings(table.source, roles.label, column)
+    words = np.flatnonzero(column.by_row((not is_number(value) for value in column.texts), False))
+    measured = len(column.texts) > 20 and all(map(NUMERIC.match, column.texts))
+    if len(words) and (measured or 2 * len(words) < len(column.cells)):
+        table.source.note(
+            f'{table.where(words[0], roles.label)}: "{column.cell(words[0])}" is not a plain number, '
             "so all labels are read as names of classes"
         )
-    return np.array(text.values)[text.codes]
+    return _texts(column)
 
 
 def gist(value: str) -> str:
@@ -483,96 +362,42 @@ def gist(value: str) -> str:
     return f"{TRUTH[text]:g}" if text in TRUTH else re.sub(r"^(-?\d+)[.,]0+$", r"\1", text)
 
 
-def _note_spellings(columns: Columns, column: int) -> None:
+def _note_spellings(source: Source, position: int, column: Column) -> None:
     seen: dict[str, str] = {}
-    for value in columns.texts[column].values:
+    for value in column.texts:
         if (other := seen.setdefault(gist(value), value)) != value:
-            columns.table.note(
-                f'column {columns.table.name(column)} has both "{other}" and "{value}", which count as different'
-            )
+            source.note(f'column {source.name(position)} has both "{other}" and "{value}", which count as different')
             return
 
 
-def _agent(columns: Columns, features: list[int], categorical: set[int], nodes: Nodes | None) -> int | None:
-    """Return the index of the column "agent" if it assigns rows to agents, and otherwise None.
+def _agent(table: TypedTable, features: list[int], roles: Roles, nodes: Nodes | None) -> int | None:
+    """Return the position of the column "agent" if it assigns rows to agents, and otherwise None.
 
     It does if it holds text, the integers from 0 to some N − 1, or integers of which at least half name nodes.
     """
-    table = columns.table
-    if not table.header or "agent" not in table.first or (column := table.first.index("agent")) not in features:
+    source = table.source
+    if not roles.may_name_agents or not source.header or "agent" not in source.first or len(features) < 2:
         return None
-    if column in categorical or len(features) < 2:
+    position = source.first.index("agent")
+    if position not in features or position in roles.categorical:
         return None
-    if column in columns.numbers:
-        values = np.unique(columns.numbers[column]).tolist()
-        found, assigns = values, all(value.is_integer() for value in values)
-    else:
-        values = [value for value in columns.texts[column].values if value.lower() not in MISSING]
-        found, assigns = [float(value) for value in values if value.isdecimal()], True
-    if not values or all(is_number(str(value)) for value in values):
-        counted = len(values) > 1 and sorted(found) == [*range(len(values))]
-        assigns = assigns and bool(values) and (counted or (nodes is not None and nodes.are_meant(values)))
+    values = [value for value in table.columns[position].coded().texts if not is_marker(value)]
+    assigns = not all(map(is_number, values))
+    if values and not assigns:
+        whole = sorted(int(value) for value in values if value.isdecimal())
+        is_counted = len(values) > 1 and whole == [*range(len(values))]
+        are_integers = all(value.removeprefix("-").isdecimal() for value in values)
+        assigns = is_counted or (are_integers and nodes is not None and nodes.are_meant(values))
     if assigns:
-        table.note('column "agent" says which agent has each row; rename it if it is a feature')
-        return column
-    table.note('column "agent" counts as a feature; to assign rows to agents, it must hold the names of the nodes')
+        source.note('column "agent" says which agent has each row; rename it if it is a feature')
+        return position
+    source.note('column "agent" counts as a feature; to assign rows to agents, it must hold the names of the nodes')
     return None
 
 
-def _owner(columns: Columns, column: int) -> Array:
+def _owner(column: Column) -> Array:
     """Return the column "agent" as integers if possible, and otherwise as text."""
-    if column in columns.numbers:
-        return columns.numbers[column].astype(np.int64)
-    text = columns.texts[column]
-    plain = all(re.fullmatch(r"0|[1-9][0-9]{0,17}", value) for value in text.values)
-    return np.array([*map(int, text.values)] if plain else text.values)[text.codes]
-
-
-def _features(
-    columns: Columns, features: list[int], categorical: set[int]
-) -> tuple[Array, tuple[str, ...], tuple[dict[str, Any], ...]]:
-    """X, the names of its columns, and `Dataset.inputs`."""
-    table, count = columns.table, len(columns.lines)
-    inputs: list[dict[str, Any]] = []
-    for c in features:
-        inputs.append({"name": table.first[c] if table.header else ""})
-        if c in columns.means:
-            inputs[-1]["mean"] = columns.means[c]
-        if c not in columns.numbers:
-            values = columns.texts[c].values
-            boolean = c not in categorical and all(value.lower() in TRUTH for value in values)
-            inputs[-1] |= {"boolean": True} if boolean else {"values": values}
-    names = [
-        name
-        for one in inputs
-        for name in [f"{one['name']}={value}" for value in one.get("values", ())] or [one["name"]]
-    ]
-    advice = "Text columns take one feature per value: leave out large ones with data.drop"
-    limits.require(8.0 * count * len(names), f"{table.path}: a dense {count} x {len(names)} array", advice)
-    X = scratch.zeros((len(names), count), np.float64).T  # Each column is written to one place of a file.
-    at = 0
-    encoded = []
-    training = count - int(columns.origin.sum(dtype=np.int64))
-    for c, one in zip(features, inputs, strict=True):
-        if "values" in one:
-            X[np.arange(count), at + columns.texts[c].codes] = 1.0
-            _note_spellings(columns, c)
-            if c not in categorical or c in table.frame.categories:  # the user did not ask for it
-                encoded.append(f"{table.name(c)} ({len(one['values'])} values)")
-        elif "boolean" in one:
-            X[:, at] = np.array([TRUTH[value.lower()] for value in columns.texts[c].values])[columns.texts[c].codes]
-        else:
-            X[:, at] = x = columns.numbers.pop(c)
-            name = table.name(c)
-            if sign := doubts.identifiers(one["name"] if table.header else None, x[:training]):
-                table.note(f"column {name} {sign} and counts as a feature; to leave it out: data.drop = [{name}]")
-            elif c in columns.padded:
-                table.note(
-                    f'column {name} is read as numbers, although "{columns.padded[c]}" looks like a code; '
-                    "if it is one, list it in data.categorical"
-                )
-        at += len(one["values"]) if "values" in one else 1
-    if encoded and not table.is_site:  # the sites report their common encoding together
-        table.note(f"text columns are one-hot encoded: {', '.join(encoded)}")
-    X = scratch.loaded(lazy.Rows(count, X.__getitem__))
-    return X, tuple(names), tuple(inputs) if any(len(one) > 1 for one in inputs) else ()
+    column = column.coded()
+    if all(re.fullmatch(r"0|[1-9][0-9]{0,17}", value) for value in column.texts):
+        return column.by_row(map(int, column.texts), NULL)
+    return _texts(column)

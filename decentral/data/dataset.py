@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -151,6 +151,7 @@ class Raw(Struct, eq=False):
         indexed: Whether X is one site's LibSVM text, whose column numbers are the indices as written.
         absent: The names in data.drop that one site's table lacks.
         known: For each entry of `inputs` that has a "mean", by its position, the number of cells that had a value.
+        typed_columns: Of a site's table, a function for each of its inputs, which returns the `Column` behind it.
         weights: The weight of each row, if the source has any; see `sample_weights`.
     """
 
@@ -171,6 +172,7 @@ class Raw(Struct, eq=False):
     known: dict[int, int] = field(default_factory=dict)
     from_floats: bool = False
     weights: Array | None = None
+    typed_columns: tuple[Callable[[], Any], ...] = ()
 
 
 def stored(raw: Raw, wanted: bool | None, needs_dense: str, name: str) -> Raw:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -15,13 +15,17 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import byte_strings, decoding, doubts, frames, lazy, libsvm, limits, npz, pixels
+from decentral import text_files
+from decentral.data import byte_strings, doubts, lazy, libsvm, limits, npz, pixels, table_files, table_migration
 from decentral.data.columns import Roles, check_missing, samples
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
 from decentral.data.sparse import checked as checked_sparse
 from decentral.data.sparse import is_sparse, stacked
-from decentral.data.table import Table, as_list
+from decentral.data.table import Dialect, Sheet, Table
+from decentral.data.table_migration import LENIENT_READER, SECOND_READER
+from decentral.data.table_source import Source, as_list, places_of
+from decentral.data.typed_table import TypedTable
 from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 
@@ -40,8 +44,9 @@ FOREIGN = {
     rb"version https://git-lfs": "a Git LFS pointer, whose content `git lfs pull` fetches",
 }
 """The signatures of unsupported formats, with their descriptions for error messages."""
-SECOND_READER = "0.2.0"
-"""The value of data.reader with which an index is a feature and the types of a Parquet file are ignored."""
+SIGNATURES = {".gz": rb"\x1f\x8b", ".bz2": rb"BZh\d1AY&SY", ".xz": rb"\xfd7zXZ", ".zip": rb"PK\x03\x04"}
+"""How a compressed file begins, by its suffix."""
+LONGEST_LINE = 1 << 27
 
 
 def read_file(
@@ -63,6 +68,10 @@ def read_file(
     labels: str | Path | None = None,
     test_labels: str | Path | None = None,
     on_demand: bool = False,
+    numeric: list[str | int] | None = None,
+    encoding: str | None = None,
+    decimal: str | None = None,
+    comments: bool | None = None,
 ) -> Raw:
     """Read a table, an .npz or .npy file, LibSVM text or a folder of images. The content determines the format.
 
@@ -82,12 +91,15 @@ def read_file(
         test: A second file of the same format, whose rows are appended as the test set.
         sparse: Whether LibSVM text becomes a sparse matrix. By default a large one with few entries does.
         nodes: The nodes that a column "agent" may name.
-        site: Whether each agent has a file of its own. Then the file may lack columns of `drop`, the case of column
-            names is ignored, and LibSVM text keeps its indices.
+        site: Whether each agent has a file of its own. Then the file may lack columns of `drop`, and
+            LibSVM text keeps its indices.
         sheet: The sheet of a workbook.
-        reader: SECOND_READER, to read tables as that version did.
+        reader: An earlier version, to read tables as that version did.
         labels, test_labels: If `path` and `test` are .npy files, those with their labels.
         on_demand: Whether large dense arrays and folders of images become `lazy.Rows`.
+        numeric: The columns that are features even if they look like identifiers.
+        encoding: The encoding of a text file. The default is UTF-8.
+        decimal, comments: As in `Dialect`.
 
     Returns:
         The samples, their labels, and the warnings.
@@ -97,9 +109,23 @@ def read_file(
     """
     paths = [_existing(path, "path"), *([] if test is None else [_existing(test, "test")])]
     _check_keys(missing, regression, header, sheet, reader)
+    _check_text_keys(encoding, decimal, comments)
     if size is not None and not paths[0].is_dir():
         raise DataError(f"{paths[0]}: data.size is for a folder of images, and this is a file")
-    keys = _TableKeys(label, group, as_list(drop), as_list(categorical), header, missing, sheet, reader)
+    keys = _TableKeys(
+        label,
+        group,
+        as_list(drop),
+        as_list(categorical),
+        as_list(numeric),
+        missing,
+        reader,
+        header,
+        sheet,
+        encoding,
+        decimal,
+        comments,
+    )
     files = _Files(paths, keys, on_demand)
     try:
         kinds = files.kinds()
@@ -112,9 +138,6 @@ def read_file(
         if files.choices:
             raise DataError(f"{error}. {files.choices[0]}") from None
         raise
-    except UnicodeDecodeError as error:
-        encoding = error.encoding.upper()
-        raise DataError(f"{files.current} starts as {encoding} text but is damaged: save it as UTF-8") from None
     except Exception as error:  # a damaged archive raises whatever its decompressor raises
         reason = str(error).splitlines()[0] if str(error) else error
         raise DataError(f"{files.current} cannot be read: {reason!r}") from error
@@ -133,10 +156,14 @@ class _TableKeys:
     group: str | int | None
     drop: list[str | int]
     categorical: list[str | int]
-    header: bool | None
+    numeric: list[str | int]
     missing: str
-    sheet: str | int | None
     reader: str | None
+    header: bool | None = None
+    sheet: str | int | None = None
+    encoding: str | None = None
+    decimal: str | None = None
+    comments: bool | None = None
 
     def given(self) -> list[str]:
         """Return the names of the keys about columns and cells that differ from their defaults."""
@@ -145,7 +172,10 @@ class _TableKeys:
             "group": None,
             "drop": [],
             "categorical": [],
+            "numeric": [],
             "header": None,
+            "decimal": None,
+            "comments": None,
             "missing": "refuse",
         }
         return [f"data.{key}" for key, default in defaults.items() if getattr(self, key) != default]
@@ -153,7 +183,9 @@ class _TableKeys:
     def names(self) -> list[str]:
         """Return the columns that are given by name, the label first."""
         label = "label" if self.label is None else self.label
-        return [one for one in (label, self.group, *self.drop, *self.categorical) if isinstance(one, str)]
+        return [
+            one for one in (label, self.group, *self.drop, *self.categorical, *self.numeric) if isinstance(one, str)
+        ]
 
 
 class _Files:
@@ -180,10 +212,10 @@ class _Files:
         kinds = []
         for path in paths:
             self.current = path
-            kinds.append(_kind(path, self.keys.label is not None))
+            kinds.append(_kind(path, self.keys.label is not None, self.keys.encoding))
         if kinds[0] != kinds[-1] and not all(map(_is_tabular, kinds)):
             raise DataError(f"{paths[0]} is read as {kinds[0]} and {paths[1]} as {kinds[1]}: give both in one format")
-        if self.keys.sheet is not None and not any(kind in frames.WORKBOOKS for kind in kinds):
+        if self.keys.sheet is not None and not any(kind in table_files.WORKBOOKS for kind in kinds):
             raise DataError(f"data.sheet is for a workbook, and {paths[0]} is read as {kinds[0]}: remove the key")
         return kinds
 
@@ -219,20 +251,30 @@ class _Files:
         tables = [self._open_table(path, kind, site) for path, kind in zip(self.paths, kinds, strict=True)]
         return _encoded(tables, self.keys, regression, nodes)
 
-    def _open_table(self, path: Path, kind: str, site: bool) -> Table:
+    def _open_table(self, path: Path, kind: str, site: bool) -> Source:
         self.current = path
         keys = self.keys
-        sheet = None if keys.sheet is None else str(keys.sheet)
-        frame = None if kind == "table" else frames.read(path, kind, sheet)
-        if frame and frame.choice:
-            self.choices.append(frame.choice)
-            self.notes.append(f"{path}: {frame.choice[0].lower()}{frame.choice[1:]}")
-        header = True if kind == "Parquet" and keys.header is None else keys.header
-        table = _table(path, frame, keys.names(), header, self.notes)
-        if site:
-            table.is_site = True
-            table.respell(keys.names())
-        return table
+        dialect = Dialect(keys.header, keys.decimal, keys.comments)
+        if keys.reader:
+            dialect = Dialect(keys.header, comments=True, is_lenient=True)
+        source: Source
+        if kind == "table":
+            limits.require_text(path, 8)
+            text = partial(lines, path, keys.encoding, is_lenient=bool(keys.reader))
+            source = Table(path, text, keys.names(), dialect, self.notes)
+        elif kind in table_files.WORKBOOKS:
+            cells, choice = table_files.sheet(path, kind, None if keys.sheet is None else str(keys.sheet))
+            if choice:
+                self.choices.append(choice)
+                self.notes.append(f"{path}: {choice[0].lower()}{choice[1:]}")
+            source = Sheet(
+                path, cells, keys.names(), Dialect(keys.header, None, dialect.comments, dialect.is_lenient), self.notes
+            )
+        else:
+            source = table_files.parquet(path, not keys.reader) if kind == "Parquet" else table_files.copy(path)
+            source.notes = self.notes
+        source.is_site = site
+        return source
 
     def arrays(self, kind: str, sparse: bool | None, site: bool) -> Raw:
         """Read .npz files, .npy files or LibSVM text."""
@@ -241,7 +283,7 @@ class _Files:
                 f"{self.paths[0]} is read as {kind}, and these keys are for a .csv file or another table: {given}"
             )
         if kind == "LibSVM text":
-            return _libsvm(self.paths, self.notes, sparse, site)
+            return _libsvm(self.paths, self.notes, sparse, site, self.keys.encoding)
         parts = []
         for i, path in enumerate(self.paths):
             self.current = path
@@ -252,44 +294,54 @@ class _Files:
         return replace(_joined(parts, self.paths), from_floats=from_floats)
 
 
+def lines(path: Path, encoding: str | None = None, is_lenient: bool = False) -> Iterator[str]:
+    """Yield the lines of a text file. Raises DataError if it is not text in this encoding."""
+    open_text: Any = table_migration.open_text if is_lenient else text_files.open_text
+    with open_text(path, encoding, "data.encoding") as text:
+        bounded = text if is_lenient else iter(partial(text.readline, LONGEST_LINE + 1), "")
+        for number, line in enumerate(bounded, 1):
+            if len(line) > LONGEST_LINE:
+                raise DataError(f"{path}, line {number}: it is longer than the limit of {LONGEST_LINE:,} characters")
+            if "\0" in line:
+                raise DataError(
+                    f"{path}, line {number}: it has a NUL byte: save it as UTF-8 text, or set data.encoding"
+                )
+            yield line.lstrip("\ufeff")  # joined files have several byte-order marks
+
+
 def _encoded(
-    tables: list[Table], keys: _TableKeys, regression: bool, nodes: Nodes | None, may_name_agents: bool = True
+    sources: list[Source], keys: _TableKeys, regression: bool, nodes: Nodes | None, may_name_agents: bool = True
 ) -> Raw:
     """Encode a table and its optional test table."""
-    absent = _absent(tables[0], keys.drop) if tables[0].is_site else ()
-    drop = [one for one in keys.drop if one not in absent]
-    roles = _roles(tables[0], keys.label, keys.group, drop, keys.categorical)
-    roles = dataclasses.replace(roles, may_name_agents=may_name_agents)
-    if keys.reader != SECOND_READER:
-        roles = _with_declared(tables[0], roles)
-    raw = samples(_parts(tables, roles.dropped), roles, keys.missing, regression, nodes)
-    return replace(raw, absent=absent)
+    absent: tuple[str, ...] = ()
+    if sources[0].is_site:
+        for source in sources:
+            source.respell(keys.names())
+        absent = _absent(sources[0], keys.drop)
+    roles = _roles(sources[0], keys, [one for one in keys.drop if one not in absent], may_name_agents)
+    table = _typed(sources, roles)
+    if keys.reader:
+        table_migration.convert(table, keys.reader, roles.label)
+    return replace(samples(table, roles, keys.missing, regression, nodes), absent=absent)
 
 
-def read_site_table(
-    table: Table,
-    *,
-    label: str,
-    drop: list[str],
-    categorical: list[str],
-    missing: str,
-    regression: bool,
-    nodes: Nodes | None,
-    may_name_agents: bool,
-) -> Raw:
-    """Read a table that is in memory as `read_file` reads the file of a site. Raises DataError."""
-    keys = _TableKeys(label, None, [*drop], [*categorical], True, missing, None, None)
-    table.respell(keys.names())
-    raw = _encoded([table], keys, regression, nodes, may_name_agents)
-    raw = _with_targets(raw, regression, table.path)
-    return replace(raw, notes=tuple(table.notes))
+def read_site_table(source: Source, table: Mapping[str, Any], nodes: Nodes | None, may_name_agents: bool) -> Raw:
+    """Read a frame with the keys of [data], as `read_file` reads the file of a site. Raises DataError."""
+    drop, categorical, numeric = (table.get(key, []) for key in ("drop", "categorical", "numeric"))
+    keys = _TableKeys(
+        table["label"], None, drop, categorical, numeric, table.get("missing", "refuse"), table.get("reader")
+    )
+    regression = table.get("regression", False)
+    source.is_site = True
+    raw = _with_targets(_encoded([source], keys, regression, nodes, may_name_agents), regression, source.path)
+    return replace(raw, notes=tuple(source.notes))
 
 
 def _is_tabular(kind: str) -> bool:
-    return kind == "table" or kind in frames.ENGINES
+    return kind == "table" or kind in table_files.KINDS
 
 
-def _with_targets(raw: Raw, regression: bool, path: Path) -> Raw:
+def _with_targets(raw: Raw, regression: bool, path: Path | str) -> Raw:
     """Validate the samples, and decide whether their labels are classes or regression targets."""
     if regression and raw.labels.dtype.kind == "U":
         with suppress(ValueError):
@@ -308,10 +360,19 @@ def _check_keys(missing: Any, regression: Any, header: Any, sheet: Any, reader: 
             raise DataError(f"data.{key} = {value!r}: give true or false")
     if isinstance(sheet, bool) or not isinstance(sheet, str | int | None):
         raise DataError(f"data.sheet = {sheet!r}: give the name of a sheet")
-    if reader not in (None, SECOND_READER):
+    if reader not in (None, SECOND_READER, LENIENT_READER):
         raise DataError(
-            f'data.reader = {reader!r}: give "{SECOND_READER}" to read tables as that version did, or remove it'
+            f'data.reader = {reader!r}: give "{SECOND_READER}" or "{LENIENT_READER}" to read tables as that version did, or remove it'
         )
+
+
+def _check_text_keys(encoding: Any, decimal: Any, comments: Any) -> None:
+    if not isinstance(encoding, str | None):
+        raise DataError(f'data.encoding = {encoding!r}: give its name, such as "cp1252"')
+    if decimal not in (None, ".", ","):
+        raise DataError(f'data.decimal = {decimal!r}: give "." or ","')
+    if not isinstance(comments, bool | None):
+        raise DataError(f"data.comments = {comments!r}: give true or false")
 
 
 def _with_doubtful_labels(raw: Raw, paths: list[Path]) -> Raw:
@@ -360,8 +421,8 @@ def is_libsvm(path: Any, labeled: bool) -> bool:
     return False
 
 
-def _kind(path: Path, labeled: bool) -> str:
-    """Return the format: "images", ".npz", ".npy", "LibSVM text", "table", or a key of `frames.ENGINES`.
+def _kind(path: Path, labeled: bool, encoding: str | None = None) -> str:
+    """Return the format: "images", ".npz", ".npy", "LibSVM text", "table", or one of `table_files.KINDS`.
 
     `labeled` is whether data.label is set.
     """
@@ -370,11 +431,12 @@ def _kind(path: Path, labeled: bool) -> str:
     suffixes = {suffix.lower() for suffix in path.suffixes}
     if path.suffix.lower() == ".npz":
         return ".npz"
-    with decoding.opened(path) as file:
+    with text_files.open_binary(path) as file:
         start = file.read(1 << 14)
         if start.startswith(b"PK\x03\x04"):
             names = zipfile.ZipFile(file).namelist()
             for kind, member in (
+                (table_files.COPY, f"{table_files.COPY_HEADER}.npy"),
                 (".npz", "X.npy"),
                 (".npz", "format.npy"),
                 ("xlsx", "xl/workbook.xml"),
@@ -389,78 +451,64 @@ def _kind(path: Path, labeled: bool) -> str:
         return "Parquet"
     if start.startswith(b"\xd0\xcf\x11\xe0"):
         return "xls"
+    for suffix, signature in SIGNATURES.items():
+        if re.match(signature, start):
+            raise DataError(f"{path} is compressed: add {suffix} to its name")
     for pattern, what in FOREIGN.items():
         if re.match(pattern, start):
             raise DataError(f"{path} is {what}: give CSV, Parquet, xlsx, LibSVM text, or an .npz file with X and y")
     if labeled and suffixes & {".csv", ".tsv"}:
         return "table"
-    lines = (line.partition("#")[0] for line in islice(decoding.lines(path, []), 10_000))
-    sparse = any(map(LIBSVM.fullmatch, islice((line for line in lines if len(line.split()) > 1), 20)))
+    uncommented = (line.partition("#")[0] for line in islice(lines(path, encoding), 10_000))
+    sparse = any(map(LIBSVM.fullmatch, islice((line for line in uncommented if len(line.split()) > 1), 20)))
     return "LibSVM text" if sparse or path.suffix.lower() in (".svm", ".libsvm") else "table"
 
 
-def _table(path: Path, frame: frames.Frame | None, names: list[str], header: bool | None, notes: list[str]) -> Table:
-    if frame is None:
-        limits.require_text(path, 8)
-
-    def lines() -> Iterator[str]:
-        return decoding.lines(path, notes) if frame is None else frame.lines()
-
-    return Table(path, lines, names, header, notes, frame)
-
-
-def _absent(table: Table, drop: list[str | int]) -> tuple[str, ...]:
+def _absent(table: Source, drop: list[str | int]) -> tuple[str, ...]:
     """Return the names in `drop` that a site's table lacks, each of which gets a warning."""
-    absent = tuple(one for one in drop if isinstance(one, str) and one not in table.first)
+    absent = tuple(one for one in drop if isinstance(one, str) and not places_of(one, table.first))
     for name in absent:
         table.note(f'there is no column "{name}"{nearest(name, table.first)} for data.drop to leave out')
     return absent
 
 
-def _roles(
-    table: Table, label: str | int | None, group: str | int | None, drop: list[str | int], categorical: list[str | int]
-) -> Roles:
-    """Return the roles that the keys of [data] give to the columns."""
-    label_column = table.default_label() if label is None else table.number(label, "label")
-    group_column = None if group is None else table.number(group, "group")
-    dropped = {table.number(column, "drop") for column in drop} - {label_column, group_column}
-    forced = {table.number(column, "categorical") for column in categorical}
-    for column in sorted(forced & dropped):
-        table.note(f"data.categorical has no effect on column {table.name(column)}, which data.drop leaves out")
-    return Roles(label_column, group_column, dropped, forced - dropped)
-
-
-def _with_declared(table: Table, roles: Roles) -> Roles:
-    """Apply the file's metadata to the columns that no key names: drop its index, and respect its column types."""
-    free = {c for c, name in enumerate(table.first) if name != "agent" or not roles.may_name_agents}
-    free -= {roles.label, roles.group, *roles.dropped, *roles.categorical}
-    index = table.index() & free
+def _roles(source: Source, keys: _TableKeys, drop: list[str | int], may_name_agents: bool) -> Roles:
+    """Return the roles that the keys of [data] give to the columns. An index that no key names is left out."""
+    label = source.default_label() if keys.label is None else source.number(keys.label, "label")
+    group = None if keys.group is None else source.number(keys.group, "group")
+    dropped = {source.number(column, "drop") for column in drop} - {label, group}
+    categorical = {source.number(column, "categorical") for column in keys.categorical}
+    numeric = {source.number(column, "numeric") for column in keys.numeric}
+    for column in sorted(categorical & dropped):
+        source.note(f"data.categorical has no effect on column {source.name(column)}, which data.drop leaves out")
+    index = set() if keys.reader == SECOND_READER else source.index() - {label, group, *dropped, *categorical, *numeric}
     for column in sorted(index):
-        remedy = "save it as an ordinary column with a name"
-        table.note(
-            f"column {table.name(column)} is the index of a data frame and is left out; if it is a feature, {remedy}"
-        )
-    free -= index
-    categorical = roles.categorical | (free & table.frame.categories)
-    strings = free & table.frame.strings
-    return dataclasses.replace(roles, dropped=roles.dropped | index, categorical=categorical, strings=strings)
+        if source.first[column] != "agent" or not may_name_agents:
+            dropped.add(column)
+            name = source.name(column)
+            source.note(
+                f"column {name} is the index of a data frame and is left out; if it is a feature, set data.numeric = [{name}]"
+            )
+    return Roles(label, group, dropped, categorical - dropped, numeric, may_name_agents, is_lenient=bool(keys.reader))
 
 
-def _parts(tables: list[Table], dropped: set[int]) -> list[tuple[Table, list[int]]]:
-    """Return the columns to read of a table and of its test table, which are matched by name if both have names."""
-    table = tables[0]
-    chosen = [c for c in range(len(table.first)) if c not in dropped]
-    parts = [(table, chosen)]
-    for test in tables[1:]:
-        if table.header and test.header and table.first != test.first:
-            if lacking := [table.name(c) for c in chosen if table.first[c] not in test.first]:
-                raise DataError(f"{test.path} lacks columns of {table.path}: {', '.join(lacking)}")
-            parts.append((test, [test.number(table.first[c], "test") for c in chosen]))
-        elif len(test.first) != len(table.first):
-            raise DataError(f"{test.path} has {len(test.first)} columns, and {table.path} has {len(table.first)}")
-        else:
-            parts.append((test, chosen))
-    return parts
+def _typed(sources: list[Source], roles: Roles) -> TypedTable:
+    """Read a table, and append its test table. Their columns are matched by name if both have names."""
+    source = sources[0]
+    chosen = [c for c in range(len(source.first)) if c not in roles.dropped]
+    spelled = {*roles.categorical, *([] if roles.group is None else [roles.group])}
+    table = source.read(chosen, spelled)
+    for test in sources[1:]:
+        positions = chosen
+        if source.header and test.header and source.first != test.first:
+            if lacking := [source.name(c) for c in chosen if not places_of(source.first[c], test.first)]:
+                raise DataError(f"{test.path} lacks columns of {source.path}: {', '.join(lacking)}")
+            positions = [test.number(source.first[c], "test") for c in chosen]
+        elif len(test.first) != len(source.first):
+            raise DataError(f"{test.path} has {len(test.first)} columns, and {source.path} has {len(source.first)}")
+        test_spelled = {position for own, position in zip(chosen, positions, strict=True) if own in spelled}
+        table.append_test(test.read(positions, test_spelled), positions)
+    return table
 
 
 def _joined(parts: list[Raw], paths: list[Path]) -> Raw:
@@ -481,11 +529,11 @@ def _joined(parts: list[Raw], paths: list[Path]) -> Raw:
     return replace(raw, X=X, labels=labels, owner=owner, group=group, held=held, weights=weights)
 
 
-def _libsvm(paths: list[Path], notes: list[str], sparse: bool | None, site: bool) -> Raw:
+def _libsvm(paths: list[Path], notes: list[str], sparse: bool | None, site: bool, encoding: str | None) -> Raw:
     """Both files are parsed as one, so that they agree on the first index and on the number of features."""
     for path in paths:
         limits.require_text(path, 6)
-    found = libsvm.read([(str(path), decoding.lines(path, notes)) for path in paths], notes, from_zero=site)
+    found = libsvm.read([(str(path), lines(path, encoding)) for path in paths], notes, from_zero=site)
     if site:
         return Raw(found.matrix(), found.labels, held=sum(found.rows[1:]), indexed=True)
     dense = found.suits_dense if sparse is None else not sparse

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data.decoding import lines
+from decentral.data.files import lines
 from decentral.data.libsvm import read as read_libsvm
 from decentral.data.registry import Recipe
 from decentral.errors import DataError
@@ -24,7 +24,7 @@ MUSHROOM = (
 
 def libsvm(paths: Sequence[Path], recipe: Recipe) -> tuple[Any, Array]:
     """Read LibSVM text. X is a CSR array if the set is sparse, and otherwise uint8."""
-    found = read_libsvm([(paths[0].name, lines(paths[0], []))], [], recipe.features)
+    found = read_libsvm([(paths[0].name, lines(paths[0]))], [], recipe.features)
     labels = _exactly(found.labels, np.int8)
     if recipe.nonzeros:
         return found.matrix(), labels
@@ -57,7 +57,7 @@ def cifar(paths: Sequence[Path], recipe: Recipe) -> tuple[Array, Array]:
 def covertype(paths: Sequence[Path], recipe: Recipe) -> tuple[Array, Array]:
     """UCI's table of integers, the class last; label +1 is class 2, -1 the others."""
     try:
-        table = np.loadtxt((line for line in lines(paths[0], []) if line.strip()), np.int16, delimiter=",", ndmin=2)
+        table = np.loadtxt((line for line in lines(paths[0]) if line.strip()), np.int16, delimiter=",", ndmin=2)
     except ValueError as error:
         raise DataError("it is not UCI's table of integers with commas between them") from error
     return table[:, :-1], np.where(table[:, -1] == 2, 1, -1).astype(np.int8)
@@ -68,7 +68,7 @@ def mushroom(paths: Sequence[Path], recipe: Recipe) -> tuple[Array, Array]:
 
     XGBoost's demo moves a row to the test half, which comes last, if Python 2's ``randint(1, 5)`` with seed 10 gives 1.
     """
-    table = [line.strip().split(",") for line in lines(paths[0], []) if line.strip()]
+    table = [line.strip().split(",") for line in lines(paths[0]) if line.strip()]
     if any(len(row) != 1 + len(MUSHROOM) for row in table):
         raise DataError(f"its lines are not {1 + len(MUSHROOM)} letters with commas between them")
     letters = np.array(table)

@@ -7,10 +7,10 @@ import os
 import re
 import resource
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
-from typing import Any
 
-from decentral import host
+from decentral import host, text_files
 from decentral.errors import DataError
 from decentral.logs import byte_text
 
@@ -73,27 +73,18 @@ def _beginning(path: Path) -> tuple[bytes, float]:
 
     Repeated rows compress far better than others, so the extrapolation reads up to `SAMPLE` compressed or `PROBE` plain bytes.
     """
-    import bz2
-    import gzip
-    import lzma
-    import zipfile
-
     stored = path.stat().st_size
-    with path.open("rb") as plain:
-        start = plain.read(SAMPLE)
-    if start.startswith(b"PK\x03\x04"):
-        with zipfile.ZipFile(path) as archive:
-            member = max(archive.infolist(), key=lambda one: one.file_size)
-            with archive.open(member) as content:
-                return content.read(SAMPLE), member.file_size
-    formats: dict[bytes, Any] = {rb"\x1f\x8b": gzip, rb"BZh\d1AY&SY": bz2, rb"\xfd7zXZ": lzma}
-    for mark, module in formats.items():
-        if re.match(mark, start):
-            with _Trickle(path) as file, module.open(file) as content:
-                start = content.read(4 * SAMPLE)  # several blocks of bzip2
-                length, more = len(start), len(start) == 4 * SAMPLE
-                while more and file.tell() < SAMPLE and length < PROBE:
-                    block = content.read(SAMPLE)
-                    length, more = length + len(block), len(block) == SAMPLE
-                return start[:SAMPLE], length * (stored / file.tell() if more else 1)
-    return start, stored
+    library = text_files.COMPRESSED.get(path.suffix.lower())
+    if library in (None, "zipfile"):
+        if library:
+            with import_module(library).ZipFile(path) as archive:
+                stored = max(member.file_size for member in archive.infolist())
+        with text_files.open_binary(path) as plain:
+            return plain.read(SAMPLE), stored
+    with _Trickle(path) as file, import_module(str(library)).open(file) as content:
+        start = content.read(4 * SAMPLE)  # several blocks of bzip2
+        length, more = len(start), len(start) == 4 * SAMPLE
+        while more and file.tell() < SAMPLE and length < PROBE:
+            block = content.read(SAMPLE)
+            length, more = length + len(block), len(block) == SAMPLE
+        return start[:SAMPLE], length * (stored / file.tell() if more else 1)

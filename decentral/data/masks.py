@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.data import typed_columns
 from decentral.errors import DataError, DecentralError
 from decentral.state import Array
 
@@ -50,6 +51,8 @@ def _gaps(values: Any, place: tuple[int, ...]) -> Iterator[Gaps]:
         yield from _gaps_of_list(values, place)
     elif hasattr(values, "isna"):
         yield from _gaps_of_pandas(values, place)
+    elif (is_null := typed_columns.null_rows(values)).any():
+        yield from _marked(is_null, place)
     elif hasattr(values, "__array__"):
         array = np.asanyarray(values)  # A variable of a netCDF file becomes a masked array here.
         if array.dtype == object:

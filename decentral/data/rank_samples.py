@@ -9,9 +9,10 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import arrays, data_frames, sample_weights
+from decentral.data import arrays, frame_samples, sample_weights, typed_columns
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
+from decentral.data.table_migration import LENIENT_READER
 from decentral.errors import DataError, unknown_key
 from decentral.state import Array
 
@@ -28,7 +29,8 @@ KEYS = (
     "weighting",
     "fewest_rows",
     sample_weights.KEY,
-    *data_frames.KEYS,
+    "reader",
+    *frame_samples.KEYS,
 )
 
 
@@ -43,9 +45,6 @@ class RankSamples:
     y: Any = None
     weights: Any = None
 
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "X", data_frames.as_pandas(self.X))
-
     def read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None = None) -> Raw:
         """Read the samples of the agent with this name, by the keys of the table [data]. Raises DataError."""
         self._check_keys(table)
@@ -59,7 +58,7 @@ class RankSamples:
             ) from error
 
     def digest(self, table: Mapping[str, Any], agent: str) -> str:
-        raw = self.read(table, agent)
+        raw = self.read({**table, "reader": LENIENT_READER}, agent)  # A stored run is found by this digest.
         content = arrays.by_name(raw)
         if raw.inputs:
             content["inputs"] = np.array([json.dumps([raw.inputs, raw.known])])
@@ -67,13 +66,13 @@ class RankSamples:
 
     def header(self) -> list[str]:
         """Return the names that the columns of a frame have in a table. Arrays have none."""
-        if data_frames.is_frame(self.X):
-            return data_frames.header_of(self.X)
+        if typed_columns.is_frame(self.X):
+            return typed_columns.source_of(self.X, "X").first
         return []
 
     def _check_keys(self, table: Mapping[str, Any]) -> None:
-        keys = data_frames.given_keys(table)
-        if keys and not data_frames.is_frame(self.X):
+        keys = frame_samples.given_keys(table)
+        if keys and not typed_columns.is_frame(self.X):
             raise DataError(f"data.{keys[0]} is for a pandas frame, and X is of type {type(self.X).__name__}")
         if self.y is None and "label" not in keys:
             raise DataError("data has X but no labels: give y, or name the label column of a frame in data.label")
@@ -81,17 +80,16 @@ class RankSamples:
             raise DataError("data has both y and label: give only one of them")
 
     def _read(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None) -> Raw:
-        objects: dict[str, Any] | None = {"X": self.X, "y": self.y}
+        objects = {"X": self.X, "y": self.y}
         column = table.get(sample_weights.KEY)
-        if data_frames.is_frame(self.X):
-            objects = data_frames.as_arrays(self.X, self.y, table)
-        if objects is None:
-            return self._read_as_table(table, agent, nodes)
+        if typed_columns.is_frame(self.X):
+            plain = frame_samples.plain(self.X, self.y, table, name_of_share(agent))
+            if plain is None or (plain.has_doubts and "reader" not in table):
+                return self._read_as_table(table, agent, nodes)
+            objects = plain.objects
         if self.weights is not None:
             objects[sample_weights.KEY] = self.weights
         raw = arrays.checked_samples(objects, on_demand=True)
-        if table.get("missing") == "fill":  # Another rank may have gaps in a column of True and False.
-            raw.inputs = data_frames.boolean_inputs(objects["X"])
         raw = sample_weights.attached(raw, column, name_of_share(agent))
         raw.regression = table.get("regression", False) or raw.labels.dtype.kind == "f"
         if raw.regression and not np.issubdtype(raw.labels.dtype, np.number):
@@ -101,38 +99,12 @@ class RankSamples:
     def _read_as_table(self, table: Mapping[str, Any], agent: str, nodes: Nodes | None) -> Raw:
         from decentral.data.files import read_site_table  # loads all readers
 
-        if 0 in self.X.shape:
-            raise DataError(f"data: X has shape {self.X.shape}; it must have at least one row and one column")
-        drop = data_frames.names_of(table.get("drop", []))
-        categorical = data_frames.names_of(table.get("categorical", []))
-        frame = data_frames.decoded(self.X, drop)
-        if self.y is None:
-            label = data_frames.name_of(table["label"])
-        else:
-            frame, label = data_frames.with_column(frame, self.y, "y", "y")
-            frame[label] = frame[label].mask(frame[label].isin(["nan"]))  # what NumPy makes of NaN among text
-        column = table.get(sample_weights.KEY)
-        if self.weights is not None:
-            frame, column = data_frames.with_weights(frame, self.weights)
-        header = data_frames.header_of(frame)
-        categorical += data_frames.plain_categories(frame, table, others=[label, *drop, *categorical])
-        if label in header:
-            position = header.index(label)
-            if frame.dtypes.iloc[position] == np.bool_:  # the classes 0 and 1, as of an array
-                frame.isetitem(position, frame.iloc[:, position].to_numpy(int))
-            elif data_frames.numerals(frame.iloc[:, position]):
-                categorical.append(label)
-        raw = read_site_table(
-            data_frames.FrameTable(frame, name_of_share(agent)),
-            label=label,
-            drop=drop,
-            categorical=categorical,
-            missing=table.get("missing", "refuse"),
-            regression=table.get("regression", False),
-            nodes=nodes,
-            may_name_agents=self.y is None,
-        )
-        return sample_weights.attached(raw, column, name_of_share(agent))
+        given = {
+            key: values for key, values in (("y", self.y), (sample_weights.KEY, self.weights)) if values is not None
+        }
+        source, keys = frame_samples.with_arrays(self.X, {**table, **given}, name_of_share(agent))
+        raw = read_site_table(source, keys, nodes, may_name_agents=self.y is None or "reader" not in table)
+        return sample_weights.attached(raw, keys.get(sample_weights.KEY), name_of_share(agent))
 
 
 @dataclass(frozen=True)

@@ -14,7 +14,7 @@ import numpy as np
 
 from decentral.data import files
 from decentral.data.dataset import Raw
-from decentral.data.table import as_list
+from decentral.data.table_source import as_list
 from decentral.state import Array
 
 MISSING = ("", "na", "n/a", "nan", "null", "?")

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from decentral.data import lazy, masks, sparse
 from decentral.data.dataset import Raw
+from decentral.data.table_source import places_of
 from decentral.errors import DataError, nearest
 from decentral.state import Array
 
@@ -51,6 +52,8 @@ def attached(raw: Raw, column: Any, source: str) -> Raw:
 def _from_column(raw: Raw, column: str, source: str) -> Raw:
     """Move a column, which was read as a feature, into the weights."""
     inputs = {one["name"]: one for one in raw.inputs}
+    header = [*(inputs or raw.columns)]
+    column = next((header[place] for place in places_of(column, header)), column)
     if "values" in inputs.get(column, {}) or "mean" in inputs.get(column, {}):
         raise DataError(f'{source}: data.{KEY} needs a number in each row, and the column "{column}" has text or gaps')
     if column not in raw.columns:
@@ -74,4 +77,7 @@ def _from_column(raw: Raw, column: str, source: str) -> Raw:
         columns=tuple(name for name in raw.columns if name != column),
         inputs=tuple(one for one in raw.inputs if one["name"] != column),
         known=known,
+        typed_columns=tuple(
+            load for name, load in zip(names or raw.columns, raw.typed_columns, strict=False) if name != column
+        ),
     )

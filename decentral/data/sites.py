@@ -15,20 +15,8 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import (
-    agreement,
-    data_frames,
-    doubts,
-    lazy,
-    limits,
-    pixels,
-    rank_samples,
-    sample_weights,
-    scratch,
-    sparse,
-)
+from decentral.data import agreement, doubts, encoder, lazy, pixels, rank_samples, sample_weights, scratch, sparse
 from decentral.data.agreement import Summary, spelled
-from decentral.data.columns import TRUTH, same_code
 from decentral.data.dataset import (
     SCALES,
     Dataset,
@@ -45,14 +33,29 @@ from decentral.data.nodes import Nodes, plain
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
-from decentral.data.table import as_list, folded
+from decentral.data.typed_table import TRUTH
 from decentral.errors import DataError, Notice, Topic, counted, listed, unknown, unknown_key
 from decentral.logs import byte_text
 from decentral.state import Array
 
 FEWEST_ROWS = 3
 """The default of data.fewest_rows. The mean of one row is that row, and the mean and variance of two reveal both."""
-READ = ("label", "group", "drop", "missing", "regression", "size", "categorical", "header", "sheet", "reader")
+READ = (
+    "label",
+    "group",
+    "drop",
+    "missing",
+    "regression",
+    "size",
+    "categorical",
+    "numeric",
+    "header",
+    "sheet",
+    "reader",
+    "encoding",
+    "decimal",
+    "comments",
+)
 """The keys of [data] that go to the reader of each file."""
 KEYS = (
     *READ,
@@ -169,12 +172,13 @@ def load(
 
     headers = without_repeats(gather, each(Site.read), "columns")
     agreement.check_private(headers)
-    if agreement.differ_in_order([header["columns"] for header in headers]):
+    is_partly_named = any(header["named"] for header in headers) and all(header["columns"] for header in headers)
+    if is_partly_named or agreement.differ_in_order([header["columns"] for header in headers]):
         for site in sites.values():
             site.name_columns()
     files = without_repeats(gather, each(Site.describe), "inputs")
     notes = list(dict.fromkeys(note for file in files for note in file["notes"]))
-    inputs = agreement.inputs(files, notes)
+    inputs = agreement.inputs(files, notes, is_lenient="reader" in table)
     if any("mean" in column for column in inputs):
         inputs = agreement.with_means(inputs, gather(each(partial(Site.known_cells, inputs=inputs))))
     _unify_booleans(files, sites.values())
@@ -237,9 +241,10 @@ def load(
         unit=unit if as_stored else 1.0,
         shift=shift,
         size=size,
-        columns=_feature_names(inputs) if files[0]["layout"] == NAMED else (),
+        columns=tuple(encoder.feature_names(inputs)) if files[0]["layout"] == NAMED else (),
         inputs=tuple(inputs) if any(len(c) > 1 for c in inputs) else (),
         codings=codings,
+        from_floats=any(file["from floats"] for file in files),
         weights=_training_weights(sites.values()),
     )
     return dataset, Shares(agents, test_rows, test.owner)
@@ -277,14 +282,6 @@ def _unify_booleans(files: list[Summary], sites: Iterable[Site]) -> None:
 def _encoded_columns(inputs: list[dict[str, Any]]) -> list[str]:
     """Return the name and the number of values of each one-hot encoded column."""
     return [f"{json.dumps(c['name'], ensure_ascii=False)} ({len(c['values'])} values)" for c in inputs if "values" in c]
-
-
-def _feature_names(inputs: list[dict[str, Any]]) -> tuple[str, ...]:
-    """Return the names of the features. A one-hot encoded column has a feature "name=value" for each value."""
-    names: list[str] = []
-    for column in inputs:
-        names += [f"{column['name']}={value}" for value in column.get("values", ())] or [column["name"]]
-    return tuple(names)
 
 
 def _classes(labels: list[Summary], wanted: Sequence[Any] | None, notes: list[str]) -> tuple[tuple[Any, ...], str]:
@@ -346,10 +343,13 @@ class Site:
     def read(self) -> Summary:
         self.raw = raw = self._read_own_rows()
         self._require_enough_rows(len(raw.labels) - raw.held)
-        encoded = [c for c in raw.inputs if "values" in c and not agreement.is_empty(c)]
+        texts = {}
+        for column, load in zip(raw.inputs, raw.typed_columns, strict=False):
+            if "values" in column and not load().is_categorical and "reader" not in self.table:
+                texts[column["name"]] = len(column["values"])
         return {
             "rows": len(raw.labels),
-            "texts": {c["name"]: len(c["values"]) for c in encoded if not self._forced(c)},
+            "texts": texts,
             "absent": list(raw.absent),
             "named": bool(raw.columns),
             "columns": self._header(),
@@ -414,13 +414,6 @@ class Site:
                 raw = replace(raw, notes=(*raw.notes, note))
         return raw
 
-    def _forced(self, column: dict[str, Any]) -> bool:
-        """Return whether data.categorical names this column, or gives any column by number."""
-        forced = as_list(self.table.get("categorical"))
-        if is_per_rank(self.table):  # A number is the name of a frame's column.
-            forced = [*data_frames.names_of(forced)]
-        return any(not isinstance(one, str) or folded(one) == folded(column["name"]) for one in forced)
-
     def describe(self) -> Summary:
         raw, X = self.raw, cast(Any, self.raw.X)
         is_sparse = sparse.is_sparse(X)
@@ -437,9 +430,9 @@ class Site:
         return {
             "truth": words if all(word.lower() in TRUTH for word in words) else [],
             "layout": layout, "rows": len(raw.labels) - raw.held, "width": raw.X.shape[1], "label kind": kind,
-            "inputs": [] if is_sparse else [c | {"forced": self._forced(c)} for c in self.inputs],
+            "inputs": [] if is_sparse else self.inputs,
             "entries": int(X.nnz) if is_sparse else 0, "from zero": raw.indexed and bool((X.indices == 0).any()),
-            "notes": list(raw.notes), "unit": raw.unit,
+            "notes": list(raw.notes), "unit": raw.unit, "from floats": raw.from_floats,
         }  # fmt: skip
 
     def _starts(self) -> Array:
@@ -484,43 +477,20 @@ class Site:
             X = type(X)((X.data, X.indices - first, X.indptr), shape=(X.shape[0], width))
         else:
             X = self._in_common_columns(inputs)
-        self.raw = stored(replace(self.raw, X=X), is_sparse, needs_dense, self.path)
+        self.raw = stored(replace(self.raw, X=X, typed_columns=()), is_sparse, needs_dense, self.path)
 
     def _in_common_columns(self, inputs: list[dict[str, Any]]) -> Any:
         """Return the dense samples with the features of all sites."""
-        starts = self._starts()
-        target = np.empty(starts[-1], np.int64)
-        means: dict[int, float] = {}  # for the features of numeric columns that are empty here
-        false_features: dict[int, int] = {}  # for the features "True" of columns that are one-hot encoded elsewhere
-        at = 0
-        for column, own in zip(inputs, agreement.positions(self.inputs, inputs), strict=True):
-            form = self.inputs[own]
-            place = {spelled(value): at + i for i, value in enumerate(column.get("values", "."))}
-            if "values" not in column:
-                target[starts[own]] = at
-                if agreement.is_empty(form):
-                    means[at] = column["mean"]
-            elif "boolean" in form:
-                by_word = {value.lower(): feature for value, feature in place.items()}
-                target[starts[own]] = by_word["true"]
-                false_features[by_word["true"]] = by_word["false"]
-            else:
-                target[starts[own] : starts[own + 1]] = [place[same_code(spelled(v), place)] for v in form["values"]]
-            at += len(place)
-        if np.array_equal(target, np.arange(at)) and not means:
-            return self.raw.X
-        rows = len(self.raw.X)
-        limits.require(8.0 * rows * at, f"{self.path}: {rows:,} rows with the {at:,} features of all sites")
-        X = scratch.zeros((rows, at), self.raw.X.dtype)
-        row = 0
-        for block in lazy.blocks(self.raw.X):
-            X[row : row + len(block), target] = block
-            row += len(block)
-        for feature, mean in means.items():
-            X[:, feature] = mean
-        for true, false in false_features.items():
-            X[:, false] = 1 - X[:, true]
-        return X
+        raw = self.raw
+        positions = agreement.positions(self.inputs, inputs)
+        is_in_order = positions == sorted(positions)
+        if is_in_order and all(
+            own.get("values") == one.get("values") for own, one in zip(self.inputs, inputs, strict=True)
+        ):
+            return raw.X
+        if not raw.typed_columns:
+            return scratch.loaded(lazy.applied(lazy.in_blocks(raw.X), lambda rows: rows.take(positions, axis=1)))
+        return encoder.dense_features((raw.typed_columns[own]() for own in positions), inputs, len(raw.X), self.path)
 
     def choose(self, classes: tuple[Any, ...], seed: int) -> Summary:
         """Encode the labels, and divide the rows of these classes into training and test rows."""

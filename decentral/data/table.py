@@ -3,82 +3,61 @@
 from __future__ import annotations
 
 import csv
-import json
 import re
-import unicodedata
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
-from typing import Any
 
-from decentral.data import doubts
-from decentral.data.frames import Frame
-from decentral.errors import DataError, listed_with_last, nearest, unknown
+from decentral.data import doubts, text_columns
+from decentral.data.table_source import Source, folded
+from decentral.data.typed_table import TypedTable, as_float, is_number
+from decentral.errors import DataError
 
 DELIMITERS = "\t;|,"
 """In the order of preference: commas also occur within numbers. Spaces are the last resort."""
 SAMPLE = 200
 """Rows from which the layout is inferred."""
-NUMBER = re.compile(r"[-+−]?(\d+[.,]?\d*|[.,]\d+)([eE][-+]?\d+)?")
-UNNAMED = re.compile(r"|Unnamed: \d+(\.\d+)*|__index_level_\d+__|\.\.\.1")
-"""The names that pandas, Arrow and R give to an index that has none."""
-TOTALS = ("total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "average", "mean")
 
 Row = tuple[int, list[str]]
 """The number of the line on which a row begins, and its cells."""
 
 
-def is_number(cell: str) -> bool:
-    """Whether a cell is a number, with a decimal point or a decimal comma."""
-    return NUMBER.fullmatch(cell.strip()) is not None
+@dataclass(frozen=True)
+class Dialect:
+    """What the user has said about a text table. Whatever is None is inferred.
+
+    Attributes:
+        header: Whether the first row names the columns.
+        decimal: The decimal mark.
+        comments: Whether a full row that begins with "# " is a comment.
+        is_lenient: Whether totals are samples and every mark is a decimal one, as up to version 0.16.0.
+    """
+
+    header: bool | None = None
+    decimal: str | None = None
+    comments: bool | None = None
+    is_lenient: bool = False
 
 
-def as_float(cell: str) -> float:
-    """Return the value of a cell for which `is_number` holds."""
-    return float(cell.replace(",", ".").replace("−", "-"))
-
-
-def as_list(columns: list[str | int] | str | int | None) -> list[str | int]:
-    if columns is None:
-        return []
-    return columns if isinstance(columns, list) else [columns]
-
-
-def folded(name: str) -> str:
-    """The name of a column without differences of case and Unicode form."""
-    return unicodedata.normalize("NFKC", name).casefold()
-
-
-class Table:
-    """Delimited text in which every row has as many cells as the first. Its methods raise DataError.
+class Table(Source):
+    """Delimited text in which every row has as many cells as the first.
 
     Args:
         lines: A function that returns the lines of the text, from the start on each call.
         names: The columns that the configuration gives by name, the label first. They help to find the header.
-        header: Whether the first row names the columns, or None to infer it.
-        notes: The list to which warnings are appended.
-        frame: The metadata of a Parquet file or spreadsheet.
     """
 
-    is_site = False
-    """Whether this is the table of one agent in a run in which each agent has its own."""
     row_word = "line"
-    """What messages call the place of a row."""
 
     def __init__(
-        self,
-        path: Path,
-        lines: Callable[[], Iterator[str]],
-        names: list[str],
-        header: bool | None,
-        notes: list[str],
-        frame: Frame | None = None,
+        self, path: Path, lines: Callable[[], Iterator[str]], names: list[str], dialect: Dialect, notes: list[str]
     ):
-        self.path, self.lines, self.notes = path, lines, notes
-        self.frame = frame or Frame()
-        self.delimiter = "," if frame else self._delimiter(names)
+        self.path, self.lines, self.dialect, self.notes = path, lines, dialect, notes
+        header = dialect.header
+        self.delimiter = self._delimiter([*map(folded, names)])
         sample = list(islice(self._records(), SAMPLE))
         if not sample:
             raise DataError(f"{path} is empty")
@@ -94,18 +73,13 @@ class Table:
             self.first[0] = self.first[0].removeprefix("# ")
             if self.first[0][1:] in names and self.first[0].startswith("#"):
                 self.first[0] = self.first[0][1:]
+        self._numeric = [c for c, cells in enumerate(zip(*below, strict=True)) if _has_numbers(cells)]
+        for number, cells in [] if self.header else sample[:start]:
+            if cells[0].startswith("# "):
+                self._is_comment(number, cells)
 
-    def note(self, text: str) -> None:
-        if (note := f"{self.path}: {text}") not in self.notes:
-            self.notes.append(note)
-
-    def respell(self, names: list[str]) -> None:
-        """Give each of these names to the one column that differs from it only in case or Unicode form."""
-        for name in (name for name in names if self.header and name not in self.first):
-            alike = [c for c, own in enumerate(self.first) if folded(own) == folded(name) and own not in names]
-            if len(alike) == 1:
-                self.note(f'column "{self.first[alike[0]]}" is read as "{name}"')
-                self.first[alike[0]] = name
+    def read(self, chosen: Sequence[int], categorical: Collection[int] = ()) -> TypedTable:
+        return text_columns.read(self, chosen, categorical)
 
     def _delimiter(self, names: list[str]) -> str:
         """Infer the delimiter. Prefer one that yields a cell in `names`, then one that gives most lines the same width."""
@@ -118,7 +92,7 @@ class Table:
             with suppress(csv.Error):
                 rows = [_split(line, delimiter) for line in sample]
             widths = Counter(len(cells) for cells in rows if len(cells) > 1 and not cells[0].startswith("#"))
-            named = any(cell.strip() in names for cells in rows if len(cells) > 1 for cell in cells)
+            named = any(folded(cell) in names for cells in rows if len(cells) > 1 for cell in cells)
             scores[delimiter] = named, max(widths.values(), default=0)
         best = max(scores, key=scores.__getitem__)
         plain = [line for line in sample if not line.startswith("#")]
@@ -174,6 +148,10 @@ class Table:
         numeric = [len(cells) == width and 2 * sum(map(is_number, cells)) > filled for cells in rows]
         above = rows[: [*numeric, True].index(True) + 1]  # a name further down is a value
         named = [i for i, cells in enumerate(above) if names and names[0] in (*cells, cells[0].lstrip("# "))]
+        if names and not named and not self.dialect.is_lenient:
+            named = [
+                i for i, cells in enumerate(above) if len(cells) == width and folded(names[0]) in map(folded, cells)
+            ]
         if named:
             full = [i for i in named if len(rows[i]) == width and 2 * sum(map(bool, rows[i])) > filled]
             return next((i for i in full if not rows[i][0].startswith("# ")), (full or named)[0])
@@ -191,8 +169,10 @@ class Table:
         """
         first = cells[0]
         other_width = len(cells) != width
-        if first.startswith(("# ", "sep=")) or (first.startswith("#") and other_width):
+        if first.startswith("sep=") or (first.startswith("#") and other_width):
             return True
+        if first.startswith("# "):
+            return self.dialect.comments is not False
         if is_number(first):
             return False
         if self.delimiter == " " and other_width:
@@ -226,21 +206,32 @@ class Table:
         return False
 
     def index(self) -> set[int]:
-        """Return the columns that hold a data frame's index: those that the file declares, and unnamed leading ones."""
-        if not self.header:
-            return set()
-        named = [c for c, name in enumerate(self.first) if not UNNAMED.fullmatch(name)]
-        if not named:
-            return set()
-        unnamed = [c for c, name in enumerate(self.first) if c < named[0] or name.startswith("__index_level_")]
+        """An unnamed column without values is only a margin."""
+        unnamed = super().index()
         sample = [cells for _, cells in islice(self.rows(), SAMPLE)] if unnamed else []
-        return {*self.frame.index, *(c for c in unnamed if any(cells[c].strip() for cells in sample))}
+        return {c for c in unnamed if any(cells[c].strip() for cells in sample)}
+
+    def _is_comment(self, number: int, cells: list[str]) -> bool:
+        """Whether a line that begins with "#" is a comment. Raises DataError if it could as well be a sample."""
+        if len(cells) != len(self.first):
+            return True
+        if not cells[0].lstrip().startswith("# "):
+            return False
+        if self.dialect.comments is not None:
+            return self.dialect.comments
+        is_prose = bool(self._numeric) and not any(is_number(cells[c]) for c in self._numeric)
+        if 0 in self._numeric or is_prose:
+            return True
+        raise DataError(
+            f'{self.path}, line {number}: it begins with "#" like a comment, and has a cell for each column like a '
+            "sample. Set data.comments = true to leave out such lines, or data.comments = false to read them"
+        )
 
     def rows(self) -> Iterator[Row]:
         """The rows of samples, with a cell for each column."""
         width = len(self.first)
         words = self.header and not all(is_number(name) for name in self.first if name)
-        last: Row | None = None
+        has_rows = False
         commented = False
         for number, cells in self._records():
             if number < self.line + self.header:
@@ -249,7 +240,7 @@ class Table:
             if start.startswith("#"):
                 if not any(map(str.strip, cells[1:])):
                     continue
-                if len(cells) != width or start.startswith("# "):
+                if self._is_comment(number, cells):
                     if not commented:
                         self.note(
                             f'line {number} begins with "#" and is left out as a comment, as are later lines like it'
@@ -267,50 +258,30 @@ class Table:
             if words and start == self.first[0] and [cell.strip() for cell in cells] == self.first:
                 self.note("the header is repeated further down, where it is left out")
                 continue
-            last = number, cells
-            yield last
-        if last is None:
+            has_rows = True
+            yield number, cells
+        if not has_rows:
             raise DataError(f"{self.path} has a header but no samples: it must hold a line for each sample")
-        if (word := next(filter(None, map(str.strip, last[1])))).lower().rstrip(":") in TOTALS:
-            self.note(f'the last row, line {last[0]}, begins with "{word}": remove it unless it is a sample')
 
-    def number(self, column: Any, key: str) -> int:
-        """Return the index of a column that is given by name or number. Error messages name data.`key`."""
-        if isinstance(column, str):
-            if column not in self.first or not self.header:
-                message = unknown("column", column, self.first if self.header else [])
-                if any(map(is_number, self.first)):
-                    message += ". The first line must have the names of the columns"
-                raise DataError(f"{self.path}: {message}")
-            if self.first.count(column) > 1:
-                raise DataError(
-                    f'{self.path}: {self.first.count(column)} columns are named "{column}": give the number of one'
-                )
-            return self.first.index(column)
-        if isinstance(column, bool) or not isinstance(column, int):
-            raise DataError(f"data.{key} = {column!r}: give the name or the number of a column")
-        if not -len(self.first) <= column < len(self.first):
-            raise DataError(
-                f"{self.path}: there is no column {column}. Its {len(self.first)} columns count from 0 to "
-                f"{len(self.first) - 1}, and -1 is the last"
-            )
-        return column % len(self.first)
 
-    def default_label(self) -> int:
-        """The number of the column "label"."""
-        if self.header and "label" in self.first:
-            return self.number("label", "label")
-        has = f"it has {len(self.first)} columns, and its first line does not name them"
-        if self.header and not any(map(is_number, self.first)):
-            named = [name for name in self.first if name]
-            has = f"its columns are {listed_with_last(named, 20)}{nearest('label', named)}"
-        raise DataError(
-            f'{self.path}: no column is called "label"; {has}. Set data.label to a column name or number (-1 is the last)'
-        )
+class Sheet(Table):
+    """A sheet of a workbook, whose layout is inferred like that of a text file."""
 
-    def name(self, column: int) -> str:
-        """A column as a configuration would give it."""
-        return json.dumps(self.first[column], ensure_ascii=False) if self.header and self.first[column] else str(column)
+    def __init__(self, path: Path, cells: list[list[str]], names: list[str], dialect: Dialect, notes: list[str]):
+        self._cells = cells
+        super().__init__(path, lambda: iter(()), names, dialect, notes)
+
+    def _delimiter(self, names: list[str]) -> str:
+        return ","
+
+    def _records(self) -> Iterator[Row]:
+        return ((number, cells) for number, cells in enumerate(self._cells, 1) if any(map(str.strip, cells)))
+
+
+def _has_numbers(cells: Sequence[str]) -> bool:
+    """Whether most cells of a column are numbers, not counting those that begin with "#"."""
+    plain = [cell for cell in cells if not cell.startswith("#")]
+    return 2 * sum(map(is_number, plain)) > len(plain)
 
 
 def _looks_like_names(first: list[str], columns: list[tuple[str, ...]]) -> bool:

@@ -1,62 +1,273 @@
-"""The columns of a frame of pandas, polars or pyarrow, as arrays. narwhals reads all of them."""
+"""The frames of pandas, polars and pyarrow as sources of a typed table. narwhals reads their types and their nulls."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+import sys
+from collections.abc import Callable, Collection, MutableMapping, Sequence
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+from functools import partial
+from numbers import Real
+from pathlib import Path
 from typing import Any
 
+import numpy as np
+
+from decentral.data import byte_strings
+from decentral.data.table_source import Source
+from decentral.data.typed_table import EXACT, NULL, Column, ColumnShelf, Kind, TypedTable, is_number, spelled
 from decentral.errors import DataError
 from decentral.state import Array
 
+LOADERS = ("collect", "compute", "read_all", "to_table", "fetch_arrow_table")
+"""The methods that load the rows of a lazy frame or a stream, in the various libraries."""
+NESTED = (list, tuple, dict, set, np.ndarray)
 
-@dataclass(frozen=True)
-class Column:
-    """A column of a frame. An entry of `values` means nothing where `is_null` is true."""
 
-    name: Any
-    values: Array
-    is_null: Array
-    is_categorical: bool
+@dataclass
+class TypedSource(Source):
+    """A source whose columns have types.
+
+    Attributes:
+        loaders: For each column, a function that reads it.
+        declared_index: The columns that the source itself calls its index.
+    """
+
+    path: Path | str
+    first: list[str]
+    loaders: list[Callable[[], Column]]
+    rows: int
+    notes: list[str] = field(default_factory=list)
+    declared_index: frozenset[int] = frozenset()
+
+    def series(self, position: int) -> Any:
+        """Return a column of a frame as its library holds it."""
+        load = self.loaders[position]
+        return load.series() if isinstance(load, _FrameColumn) else load().numbers()
+
+    def read(self, chosen: Sequence[int], categorical: Collection[int] = ()) -> TypedTable:
+        columns: MutableMapping[int, Column] = ColumnShelf() if isinstance(self.path, Path) else {}
+        for position in chosen:
+            columns[position] = self.loaders[position]()
+        return TypedTable(self, columns, np.arange(self.rows))
+
+    def index(self) -> set[int]:
+        return super().index() | self.declared_index
+
+    def append(self, values: Any, key: str, name: str) -> str:
+        """Append the array data.`key` as a column. Return its name, which is `name` unless another column has that."""
+        column = column_of(values, f"data: {key}")
+        if len(column.cells) != self.rows:
+            raise DataError(
+                f"data: {key} has shape ({len(column.cells)},); X has {self.rows} rows, so it must be ({self.rows},)"
+            )
+        while name in self.first:
+            name += "_"
+        self.first.append(name)
+        self.loaders.append(lambda: column)
+        return name
+
+
+def name_of(column: Any) -> str:
+    """The name of a frame's column in a table, where a number would be its position."""
+    return column if isinstance(column, str) else f"column {column}"
+
+
+def _is_arrow(X: Any, *types: str) -> bool:
+    return "pyarrow" in sys.modules and isinstance(X, tuple(getattr(sys.modules["pyarrow"], name) for name in types))
+
+
+def _loading_method(X: Any) -> str | None:
+    """Return the method that loads the rows of X, if it is a lazy frame."""
+    if not hasattr(type(X), "columns") and not hasattr(type(X), "schema"):
+        return None
+    return next((method for method in LOADERS if hasattr(type(X), method)), None)
 
 
 def is_frame(X: Any) -> bool:
-    """Whether X is a frame that holds its rows. A lazy frame does not."""
-    if not hasattr(X, "columns"):  # Arrays need no import.
+    """Whether X is a frame, also a lazy one, or Arrow's record batches."""
+    if _is_arrow(X[0] if isinstance(X, list) and X else X, "RecordBatch") or _loading_method(X):
+        return True
+    if not hasattr(type(X), "columns"):  # Arrays need no import.
         return False
-    from narwhals.dependencies import is_into_dataframe
+    from narwhals.stable.v2.dependencies import is_into_dataframe
 
     return bool(is_into_dataframe(X))
 
 
-def is_foreign_frame(X: Any) -> bool:
-    """Whether X is the frame of another library than pandas."""
-    return not hasattr(X, "to_csv") and is_frame(X)
+def has_names(X: Any) -> bool:
+    """Whether a frame names any column by text. Otherwise they are only numbered."""
+    return not hasattr(X, "iloc") or any(isinstance(name, str) for name in X.columns)
 
 
-def names_of(X: Any) -> list[Any]:
-    """Return the names of a frame's columns. Raise DataError if they repeat."""
-    return list(_frame(X).columns)
+def source_of(X: Any, what: str) -> TypedSource:
+    """Return the source of a frame, which messages call `what`. Raises DataError for a lazy frame."""
+    import narwhals.stable.v2 as narwhals
+
+    if method := _loading_method(X):
+        raise DataError(
+            f"{what} is a {type(X).__name__}, which is lazy and holds no rows yet: call its {method}() first"
+        )
+    if isinstance(X, list) or _is_arrow(X, "RecordBatch"):
+        X = sys.modules["pyarrow"].Table.from_batches(X if isinstance(X, list) else [X])
+    if _is_arrow(X, "Table"):
+        return arrow_source(what, X.schema, X.column, len(X))
+    if hasattr(X, "iloc"):  # narwhals takes no frame whose names repeat.
+        return _source(what, [*map(name_of, X.columns)], lambda position: X.iloc[:, position], len(X))
+    frame = narwhals.from_native(X, eager_only=True)
+    names = frame.columns
+    return _source(what, names, lambda position: frame.get_column(names[position]).to_native(), len(frame))
 
 
-def _frame(X: Any) -> Any:
-    import narwhals
+def arrow_source(path: Path | str, schema: Any, series: Callable[[int], Any], rows: int) -> TypedSource:
+    """Return the source of an Arrow table or a Parquet file. A named index of pandas comes first."""
+    import pyarrow
 
-    try:
-        return narwhals.from_native(X, eager_only=True)
-    except narwhals.exceptions.DuplicateError:
-        names = list(getattr(X, "column_names", X.columns))
-        repeated = next(name for name in names if names.count(name) > 1)
-        raise DataError(f'X has several columns called "{repeated}": rename them') from None
+    described = schema.pandas_metadata or {}
+    categorical = {one["field_name"] for one in described.get("columns", ()) if one["pandas_type"] == "categorical"}
+    categorical |= {one.name for one in schema if pyarrow.types.is_dictionary(one.type)}
+    source = _source(path, schema.names, series, rows, categorical)
+    levels = described.get("index_columns", [])
+    for level in levels:  # pandas stores a range by its bounds alone.
+        if isinstance(level, dict) and isinstance(level["name"], str) and level["name"] not in source.first:
+            numbers = np.arange(level["start"], level["stop"], level["step"])
+            if len(numbers) == rows:
+                levels = [source.append(numbers, "index", level["name"])]
+    index = [source.first.index(level) for level in levels if level in source.first]
+    order = index + [position for position in range(len(source.first)) if position not in index]
+    names, loaders = ([items[position] for position in order] for items in (source.first, source.loaders))
+    return TypedSource(path, names, loaders, rows, declared_index=frozenset(range(len(index))))
 
 
-def columns_of(X: Any, names: Sequence[Any] = ()) -> list[Column]:
-    """Return these columns of a frame, or by default all."""
-    import narwhals
+def _source(
+    path: Path | str, names: list[str], series: Callable[[int], Any], rows: int, categorical: Collection[str] = ()
+) -> TypedSource:
+    kept = [position for position, name in enumerate(names) if not name.startswith("__index_level_")]
+    loaders: list[Callable[[], Column]] = [
+        _FrameColumn(partial(series, one), f'{path}: the column "{names[one]}"', names[one] in categorical)
+        for one in kept
+    ]
+    return TypedSource(path, [names[position] for position in kept], loaders, rows)
 
-    frame = _frame(X)
-    columns = []
-    for series in map(frame.get_column, names or frame.columns):
-        is_categorical = isinstance(series.dtype, narwhals.Categorical | narwhals.Enum)
-        columns.append(Column(series.name, series.to_numpy(), series.is_null().to_numpy(), is_categorical))
-    return columns
+
+@dataclass(frozen=True)
+class _FrameColumn:
+    """Reads a column of a frame or a Parquet file when it is called."""
+
+    series: Callable[[], Any]
+    what: str
+    is_categorical: bool
+
+    def __call__(self) -> Column:
+        column = column_of(self.series(), self.what, self.is_categorical)
+        if column.kind is not Kind.TEXT or column.is_categorical:
+            return column
+        # A marker such as "?" makes pandas read numbers as text. Such a column is read like that of a text file.
+        if len(column.texts) <= 2 * sum(map(is_number, column.texts)) < 2 * len(column.texts):
+            return Column.of_text(column.texts, column.cells)
+        return column
+
+
+def _series(values: Any) -> Any:
+    """Return a series of any library, or the only column of a frame, as a series of narwhals. Otherwise return None."""
+    if _is_arrow(values, "Array"):
+        values = sys.modules["pyarrow"].chunked_array([values])
+    elif _is_arrow(values, "Table", "RecordBatch") and values.num_columns == 1:
+        return _series(values.column(0))
+    elif hasattr(getattr(values, "dtype", None), "fill_value") and hasattr(values, "sparse"):
+        values = values.sparse.to_dense()
+    if not hasattr(values, "to_numpy"):  # Arrays need no import.
+        return None
+    import narwhals.stable.v2 as narwhals
+
+    if is_frame(values):
+        return narwhals.from_native(values, eager_only=True)[:, 0] if values.shape[1] == 1 else None
+    found = narwhals.from_native(values, series_only=True, pass_through=True)
+    return found if isinstance(found, narwhals.Series) else None
+
+
+def null_rows(values: Any) -> Array:
+    """Return which entries of a series are null. NumPy would give them other values, or none. Other objects have none."""
+    series = _series(values)
+    return np.zeros(0, bool) if series is None else np.asarray(series.is_null().to_numpy(), bool)
+
+
+def column_of(values: Any, what: str, is_categorical: bool = False) -> Column:
+    """Read a series, an array or a list. Raises DataError, which begins with `what`."""
+    series = _series(values)
+    if series is None:
+        array = np.asarray(values, object if isinstance(values, list | tuple) else None)
+        if array.dtype.kind == "M":
+            array = array.astype("datetime64[us]")
+        if array.ndim == 0 or array.size != len(array):
+            raise DataError(f"{what} has shape {array.shape}: give one value for each row")
+        return _of_array(array.ravel(), np.zeros(len(array), bool), what)
+    import narwhals.stable.v2 as narwhals
+
+    dtype = series.dtype
+    if dtype.is_nested():
+        raise _nested(what)
+    is_null = null_rows(values)
+    if dtype.is_integer() or dtype.is_float() or dtype == narwhals.Boolean:
+        present = (series.drop_nulls() if is_null.any() else series).to_numpy()
+        column = _of_array(present, is_null, what)
+    else:
+        column = _of_objects(series.to_list(), is_null, what)
+    return replace(column, is_categorical=is_categorical or isinstance(dtype, narwhals.Categorical | narwhals.Enum))
+
+
+def _of_array(present: Array, is_null: Array, what: str) -> Column:
+    """Build a column from the entries of the rows that are not null."""
+    kind = present.dtype.kind
+    if kind == "f" and not np.isinf(present).any():
+        return Column(Kind.NUMBERS, _spread(present.astype(np.float64, copy=False), is_null, np.nan))
+    if kind in "iu" and not is_null.any():
+        return Column(Kind.NUMBERS, present)
+    if kind == "b":
+        return Column.of_codes(Kind.BOOLEANS, ["False", "True"], _spread(present.astype(np.int8), is_null, NULL))
+    return _of_objects(_spread(present.astype(object), is_null, None).tolist(), is_null, what)
+
+
+def _spread(present: Array, is_null: Array, null: Any) -> Array:
+    if not is_null.any():
+        return present
+    cells = np.full(len(is_null), null, present.dtype)
+    cells[~is_null] = present
+    return cells
+
+
+def _of_objects(cells: list[Any], is_null: Array, what: str) -> Column:
+    """Build a column from Python's objects, whose types decide its kind."""
+    for row in np.flatnonzero(is_null):
+        cells[row] = None
+    if any(issubclass(kind, NESTED) for kind in set(map(type, cells))):
+        raise _nested(what)
+    places = {cell: place for place, cell in enumerate(dict.fromkeys(cells))}
+    codes = np.fromiter(map(places.__getitem__, cells), np.int64, len(cells))
+    distinct = [None if _is_null(cell) else cell for cell in places]
+    if any(isinstance(cell, bytes) for cell in distinct):
+        return _of_objects(byte_strings.texts(cells, what), is_null, what)
+    present = [cell for cell in distinct if cell is not None]
+    kind = Kind.CELLS
+    if present and all(isinstance(cell, bool | np.bool_) for cell in present):
+        kind = Kind.BOOLEANS
+    elif present and all(isinstance(cell, str) for cell in present):
+        kind = Kind.TEXT
+    elif all(isinstance(cell, Real | Decimal) and np.isfinite(float(cell)) for cell in present):
+        kind = Kind.NUMBERS
+        if all(abs(cell) < EXACT for cell in present):
+            return Column(kind, np.array([np.nan if cell is None else float(cell) for cell in distinct])[codes])
+    return Column.of_codes(kind, [None if cell is None else spelled(cell) for cell in distinct], codes)
+
+
+def _is_null(cell: Any) -> bool:
+    pandas = sys.modules.get("pandas")
+    if cell is None or (pandas is not None and (cell is pandas.NA or cell is pandas.NaT)):
+        return True
+    return isinstance(cell, float | np.floating | Decimal) and bool(np.isnan(float(cell)))
+
+
+def _nested(what: str) -> DataError:
+    return DataError(
+        f"{what} is nested: its cells hold lists or records. Leave it out, or give each of their entries a column"
+    )

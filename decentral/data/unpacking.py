@@ -12,7 +12,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
-from decentral.data.decoding import opened
+from decentral import text_files
+from decentral.data.files import SIGNATURES
 from decentral.data.registry import Publisher
 from decentral.data.transfer import is_web_page
 from decentral.errors import DataError
@@ -88,9 +89,7 @@ def _members(path: Path) -> Iterator[tuple[str, IO[bytes], bool]]:
                         with archive.open(member) as content:
                             yield member.filename, content, len(members) > 1
                 return
-            with opened(path) as plain:
-                is_tar = plain.read(512)[257:262] == b"ustar"
-            if not is_tar:
+            if not start.strip(b"\0") or not tarfile.is_tarfile(path):
                 yield path.name, file, False
                 return
             with tarfile.open(fileobj=file) as tar:
@@ -105,7 +104,11 @@ def _write(name: str, content: IO[bytes], target: Path, largest: int) -> None:
     packed = target.with_name("packed")
     with packed.open("wb") as file:
         file.writelines(_blocks(name, content, largest))
-    with opened(packed) as plain, target.open("wb") as file:
+    with packed.open("rb") as file:
+        start = file.read(10)  # Browsers unpack a download and keep its suffix.
+    suffix = next((suffix for suffix, signature in SIGNATURES.items() if re.match(signature, start)), "")
+    packed = packed.rename(packed.with_suffix(suffix))
+    with text_files.open_binary(packed) as plain, target.open("wb") as file:
         file.writelines(_blocks(name, plain, largest))
     packed.unlink()
 

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from decentral.errors import ConfigError
+from decentral.state import Array
+from decentral.storage import npz
+from decentral.storage.folder import replaced
+
+PRIVATE = 0o600
 
 
 def write_once(path: Path, write: Callable[[], None]) -> str:
@@ -17,3 +24,17 @@ def write_once(path: Path, write: Callable[[], None]) -> str:
     except OSError as error:
         raise ConfigError(f'cannot write "{path}": {error.strerror}. Set out to a writable folder') from None
     return str(path)
+
+
+def save_privately(path: Path, arrays: Mapping[str, Array]) -> str:
+    """Like `write_once`, for an .npz file with a user's rows. Only that user may read it."""
+
+    def write() -> None:
+        with replaced(path) as file:
+            with suppress(OSError):  # Some file systems have no modes.
+                os.fchmod(file.fileno(), PRIVATE)
+            npz.write(file, arrays)
+
+    with suppress(OSError):  # An earlier release may have written it.
+        path.chmod(PRIVATE)
+    return write_once(path, write)

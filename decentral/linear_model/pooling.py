@@ -10,12 +10,10 @@ from typing import Any, TypeVar
 import numpy as np
 
 from decentral import logs
-from decentral.data import agreement, limits, sparse
-from decentral.data.data_frames import are_numbers_with_markers
-from decentral.data.table import is_number
-from decentral.errors import DecentralError, EstimatorError, listed, listing
+from decentral.data import agreement, encoder, limits, sparse
+from decentral.errors import DecentralError, EstimatorError, listed
 from decentral.linear_model import frames
-from decentral.linear_model.frames import Categories, Table
+from decentral.linear_model.frames import Table
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.coordinates import MOST_ROTATED
 from decentral.state import Array
@@ -24,8 +22,6 @@ log = logs.Logger(__name__)
 T = TypeVar("T")
 MOST_DENSE_ENTRIES = 1 << 25
 """Sparse samples with few features are made dense up to this size on each rank, because only dense ones are rotated whole."""
-FEWEST_IDENTIFIERS = 20
-"""In so few rows, a column may have a new category in almost each."""
 SAME_CHOICE = (
     "GridSearchCV scores only this rank's rows. To choose on all ranks together, give it "
     'refit=lambda results: MPI.COMM_WORLD.allreduce(len(y) * results["mean_test_score"]).argmax()'
@@ -114,7 +110,7 @@ def share_of(table: Table, ranks: Ranks) -> Share:
     inputs: tuple[dict[str, Any], ...] = ()
     if any(other["has_text"] for other in of_ranks):
         inputs = _common_inputs(table, feature_names, ranks)
-        feature_names = frames.feature_names(inputs)
+        feature_names = encoder.feature_names(inputs)
         X = on_each(ranks, lambda: frames.encoded(table, inputs))
 
     largest = max(other["shape"][0] for other in of_ranks) * X.shape[1]
@@ -138,8 +134,8 @@ def as_dense(X: Any, ranks: Ranks, reason: str) -> Array:
 
 def _common_inputs(table: Table, names: list[str], ranks: Ranks) -> tuple[dict[str, Any], ...]:
     """Return how to encode each column, with the values of all ranks. COLLECTIVE."""
-    texts = {position: column for position, column in enumerate(table.columns) if isinstance(column, Categories)}
-    counts = {position: (len(column.values), column.is_declared) for position, column in texts.items()}
+    texts = {position: column for position, column in enumerate(table.columns) if column.values is not None}
+    counts = {position: (len(column.texts), column.is_categorical) for position, column in texts.items()}
     of_ranks = ranks.all_gather((table.shape[0], counts))
     for position, name in enumerate(names):
         _check_before_sending(name, [(rows, found.get(position)) for rows, found in of_ranks])
@@ -152,9 +148,7 @@ def _common_inputs(table: Table, names: list[str], ranks: Ranks) -> tuple[dict[s
             inputs.append({"name": name})
             continue
         lists = [found[position] for found in values_of_ranks]
-        values = sorted(set().union(*lists))
-        if not any(found[position][1] for _, found in of_ranks):
-            _check_text(name, values)
+        values = encoder.common_values(lists)
         if doubt := agreement.other_spelling(f'the column "{name}"', lists, holders):
             log.warning(doubt)
         inputs.append({"name": name, "values": values})
@@ -175,22 +169,10 @@ def _check_before_sending(name: str, of_ranks: list[tuple[int, tuple[int, bool] 
             f'the column "{name}" of X has text or categories on rank {has_text.index(True)}, and numbers on rank '
             f"{has_text.index(False)}: give it the same type on all ranks"
         )
-    rows = sum(count for count, _ in of_ranks)
-    is_distinct = sum(count for count, _ in texts) >= agreement.DISTINCT * rows
-    has_many = rows > FEWEST_IDENTIFIERS and max(count for count, _ in texts) > 5
-    if is_distinct and has_many and not any(is_declared for _, is_declared in texts):
+    if encoder.looks_like_names((text[0], rows) for rows, text in of_ranks if text is not None and not text[1]):
         raise EstimatorError(
-            f'the column "{name}" of X has a different value in most rows, as names and identifiers do: leave it out, as '
+            f'the column "{name}" of X has many values with few rows each, as names and identifiers do: leave it out, as '
             'with X.drop(columns=…), or give it the dtype "category"'
-        )
-
-
-def _check_text(name: str, values: list[str]) -> None:
-    if are_numbers_with_markers(values):
-        words = [value for value in values if not is_number(value)]
-        raise EstimatorError(
-            f'the column "{name}" of X has numbers as text, beside {listing(words)}: convert it to numbers, or give it '
-            'the dtype "category"'
         )
 
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import warnings
+from decimal import Decimal
 from numbers import Real
 from typing import Any
 
 import numpy as np
 
-from decentral.data import sample_weights, sparse
+from decentral.data import sample_weights, sparse, typed_columns
 from decentral.errors import EstimatorError
 from decentral.linear_model.scikit_learn import DataConversionWarning
 from decentral.state import Array
@@ -45,7 +46,7 @@ def targets(y: Any, rows: int) -> Array:
     """Return y as a vector with one entry for each row of X."""
     if y is None:
         raise EstimatorError("fit requires y to be passed, but the target y is None")
-    if hasattr(y, "isna") and np.asarray(y.isna()).any():
+    if typed_columns.null_rows(y).any():
         raise EstimatorError("y contains NaN or another missing value: leave out these rows")
     array = _as_array(y, "y")
     if array.shape == (rows, 1):
@@ -73,6 +74,8 @@ def labels(y: Array) -> Array:
     """Return the targets of a classifier, which are all text or all whole numbers."""
     if y.dtype.kind in "USb" or (y.dtype.kind == "O" and all(isinstance(label, str) for label in y)):
         return y
+    if y.dtype.kind == "O" and all(isinstance(label, Decimal) for label in y):
+        y = y.astype(np.float64)
     if y.dtype.kind == "O":
         if any(label is None or isinstance(label, str) for label in y):
             raise EstimatorError("y mixes text with numbers or missing values: give labels of one type")

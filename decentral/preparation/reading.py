@@ -9,6 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from decentral import logs, problems
+from decentral.data.table_migration import LENIENT_READER, READER
 from decentral.experiment import Experiment
 from decentral.problems.sparse_coordinates import AnyCoordinates, restored
 from decentral.storage.checkpoint import Checkpoint
@@ -39,8 +40,9 @@ class Reading:
         """Return the reading with which the run of a checkpoint began."""
         has_file = e.data.get("name") == "file"
         reader = None
-        if has_file and checkpoint.reader != e.data.get("reader", ""):
-            reader = checkpoint.reader
+        began_with = checkpoint.reader or LENIENT_READER
+        if has_file and not checkpoint.first_reader and began_with != e.data.get("reader", READER):
+            reader = began_with
         graph_folder = None
         if e.graph.topology.startswith("file:") and checkpoint.path.name:
             graph_folder = checkpoint.folder

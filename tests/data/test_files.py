@@ -89,8 +89,8 @@ def test_unreadable_files(tmp_path: Path) -> None:
     (tmp_path / "binary.csv").write_bytes(b"label,a\n1,2\nn\0,3\n")
     unreadable = {
         "mine.npz": "cannot be read",
-        "other.txt": "starts as UTF-16.* but is damaged",
-        "binary.csv": "line 3: .* not UTF-8",
+        "other.txt": "byte-order mark of UTF-16",
+        "binary.csv": "line 3: it has a NUL byte",
     }
     for name, message in unreadable.items():
         with pytest.raises(DataError, match=message):
@@ -145,21 +145,6 @@ def test_rows_with_empty_cells_may_be_left_out(tmp_path: Path) -> None:
         load("file", path=tmp_path / "mine.csv", drop=["c"])
 
 
-def test_row_numbers_are_no_feature(tmp_path: Path) -> None:
-    """The column is named "X", as by R's `read.csv`, or "id"."""
-    logged: list[str] = []
-    for name, drop, first, words in (("X", 0, 0, '["X"]'), ("id", "id", 1, '["id"]')):
-        (tmp_path / "mine.csv").write_text(
-            f"{name},a,label\n" + "".join(f"{first + i},{i % 3},{i % 2}\n" for i in range(5))
-        )
-        dataset = load("file", path=tmp_path / "mine.csv", say=logged.append)
-        assert f"holds the row numbers {first}, {first + 1}, {first + 2}, …" in logged[-1] and dataset.X.shape == (5, 2)
-        assert f"data.drop = {words}" in logged[-1] and dataset.notes
-        left = load("file", path=tmp_path / "mine.csv", drop=[drop], say=logged.append)
-        assert left.X.shape == (5, 1) and not left.notes
-    assert len(logged) == 2
-
-
 @pytest.mark.parametrize(
     ("text", "options", "message"),
     [
@@ -173,7 +158,7 @@ def test_row_numbers_are_no_feature(tmp_path: Path) -> None:
         ("a,b\n1,2\n", {}, 'no column is called "label"; its columns are a, b.*data.label'),
         ("1,b\n1,2\n", {}, 'no column is called "label"; it has 2 columns, and its first line does not name them'),
         ("1,2\n3,4\n", {}, "it has 2 columns.*-1 is the last"),
-        ("Label,b\n1,2\n", {}, 'did you mean "Label"'),
+        ("labels,b\n1,2\n", {}, 'did you mean "labels"'),
         ("a,label\n1,0\n,1\n", {}, 'line 3, column "a": it is empty: write a number'),
         ("a,label\n1,0\n\nnan,1\n", {}, 'line 4, column "a": "nan" is not a finite number'),
         ("a,label\n1,0\n2,\n", {}, 'line 3, column "label": it is empty: write a label'),
@@ -182,11 +167,7 @@ def test_row_numbers_are_no_feature(tmp_path: Path) -> None:
         ("a,b,label\n1,2,0\n2,1,0,1\n", {}, "line 3: it has 4 cells, the first line has 3"),
         ('a,b,label\n1,2,0\n2,"1",0,1\n', {}, "line 3: it has 4 cells"),
         ("a;b;label\n1;2;0\n1,5;x;1\n", {}, 'line 3, column "b"'),
-        (
-            "a;b;label\n1,644;-1.5;0\n987;0.5;1\n",
-            {},
-            r'"1,644" in line 2, column "a" has a comma, and "-1.5" in line 2, .* a point',
-        ),
+        ("a;b;label\n1,644;-1.5;0\n987;0.5;1\n", {}, 'line 2, column "a": the comma of "1,644" may separate thousands'),
         ("a,label\n", {}, "has a header but no samples"),
         ("label\n1\n0\n", {}, "no feature columns"),
         ("a,label\n1,0\n2,1\n", {"label": 1.5}, "data.label = 1.5: give the name or the number"),

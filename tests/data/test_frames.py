@@ -5,7 +5,6 @@ import pandas as pd
 import pytest
 
 import decentral
-from decentral.data import data_frames
 from decentral.data.rank_samples import RankSamples
 from decentral.errors import DataError
 
@@ -60,15 +59,14 @@ def test_text_labels_with_a_gap_stay_text():
     assert dataset(data | {"per_rank": True}).classes == ("1", "2")
 
 
-def test_text_with_many_numbers_is_not_one_hot_encoded():
+@pytest.mark.parametrize("per_rank", [False, True])
+def test_text_with_many_numbers_is_not_one_hot_encoded(per_rank):
     data = {"X": pd.DataFrame({"age": np.arange(30) + 0.5}).astype(str), "y": np.arange(30) / 7}
-    assert dataset(data).columns == ("age",)
     with pytest.raises(DataError, match="give the column a numeric type"):
-        dataset(data | {"per_rank": True})
+        dataset(data | {"per_rank": per_rank})
 
 
-def test_plain_numbers_stay_arrays(monkeypatch):
-    monkeypatch.delattr(data_frames, "FrameTable")
+def test_plain_numbers_stay_arrays():
     frame = pd.DataFrame({"a": [0.5, 1.5], "b": [True, False], "c": pd.array([1, 2], "Int64")})
     released = "b8a033d02ec21bc5cc25af009359bdedbe76385177b525c1ebaa20be0562f4ac"
     assert RankSamples(frame, [0, 1]).digest({}, "0") == released

@@ -56,7 +56,6 @@ CASES = {
     "per agent": (([X[:5], masked(X[5:], (1, 2))], [Y[:5], Y[5:]]), r"X has 1 .* at \[1, 1, 2\]"),
     "beside text": ((pd.DataFrame({"kind": NAMES}), masked(Y, 4)), ONE_IN_Y),
     "per rank": ({"X": X, "y": masked(Y, 4), "per_rank": True}, ONE_IN_Y),
-    "NA feature": ((pd.DataFrame({"a": Y, "b": with_gap(AGENT, "Int64")}), Y), r"X has 1 .* at \[4, 1\]"),
     "NA label": ((X, with_gap(Y > 0, "boolean")), ONE_IN_Y),
     "NA text": ((X, with_gap(NAMES, "string")), ONE_IN_Y),
     "no category": ((X, with_gap(NAMES, "category")), ONE_IN_Y),

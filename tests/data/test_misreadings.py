@@ -2,17 +2,15 @@
 
 import json
 import re
-import sys
 import zipfile
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pandas
 import pytest
 
 import decentral
-from decentral.data import load, new_rows
+from decentral.data import encoder, load, typed_columns
 from decentral.errors import DataError
 from decentral.runner.resuming import checkpoint_choice
 from decentral.runner.running import attempt
@@ -72,10 +70,8 @@ def test_a_key_may_name_the_index():
 @pytest.mark.parametrize(
     ("name", "values", "warned"),
     [
-        ("patient_id", SHUFFLED // 2 * 37, True),
-        ("PassengerId", SHUFFLED * 37, True),
         ("Unnamed: 0_y", SHUFFLED * 37, True),
-        ("X", SHUFFLED + 500, True),
+        ("year", SHUFFLED + 1990, True),
         ("case", np.arange(30) ** 2, True),
         ("paid", SHUFFLED * 37, False),
         ("age", SHUFFLED // 2 + 20, False),
@@ -149,25 +145,19 @@ def test_sites_may_lack_classes(codings, warned):
 
 
 @pytest.fixture
-def parquet(monkeypatch):
-    """Read a frame as from a Parquet file whose metadata call `region` categorical. The tests do not need pyarrow."""
+def parquet():
+    pytest.importorskip("pyarrow", reason="pyarrow is not installed")
 
     def read_frame(frame, **keys):
-        columns = [{"name": "region", "pandas_type": "categorical"}, {"name": "age", "pandas_type": "int64"}]
-        pyarrow = SimpleNamespace(
-            read_metadata=lambda _: SimpleNamespace(num_rows=len(frame), num_columns=frame.shape[1]),
-            read_schema=lambda _: SimpleNamespace(pandas_metadata={"columns": columns}),
-        )
-        Path("mine.parquet").write_bytes(b"PAR1\0\0\0\0PAR1")
-        monkeypatch.setitem(sys.modules, "pyarrow.parquet", pyarrow)
-        monkeypatch.setattr(pandas, "read_parquet", lambda _: frame)
+        frame.to_parquet("mine.parquet")
         return load("file", path="mine.parquet", **keys)
 
     return read_frame
 
 
+@pytest.mark.slow
 def test_the_types_of_a_parquet_file_hold(parquet):
-    columns = {"zip": ["01234", "75001"], "region": [20, 10], "age": [3, 4], "label": [0, 1]}
+    columns = {"zip": ["01234", "75001"], "region": pandas.Categorical([20, 10]), "age": [3, 4], "label": [0, 1]}
     frame = pandas.DataFrame(columns, index=pandas.Index([507, 112], name="patient"))
     found = parquet(frame)
     assert found.columns == ("zip=01234", "zip=75001", "region=10", "region=20", "age")
@@ -226,7 +216,8 @@ def test_empty_cells_can_be_filled():
     assert found.columns == ("age", "deck=(missing)", "deck=A", "deck=B")
     assert found.X.tolist() == [[20, 0, 1, 0], [30, 0, 0, 1], [40, 1, 0, 0], [30, 1, 0, 0]]
     assert found.test[0].tolist() == [[30, 1, 0, 0], [99, 0, 1, 0]]
-    assert new_rows.encode([[None, np.nan], [5, "B"]], found.inputs).tolist() == [[30, 1, 0, 0], [5, 0, 0, 1]]
+    new = [typed_columns.column_of(cells, "rows") for cells in ([None, 5], [np.nan, "B"])]
+    assert encoder.dense_features(new, found.inputs, 2, "rows").tolist() == [[30, 1, 0, 0], [5, 0, 0, 1]]
     with pytest.raises(DataError, match='column "b" has no value'):
         read("a,b,label\n5,,0\n3,,1\n", missing="fill")
 
@@ -271,4 +262,8 @@ def test_a_run_of_the_second_release_keeps_its_features(path, monkeypatch):
 def test_a_frames_numbered_categories_stay_categories(labels_apart):
     frame = FRAME.assign(region=pandas.Categorical(np.arange(30) % 3 * 10))
     data = {"X": frame.drop(columns="label"), "y": frame["label"]} if labels_apart else {"X": frame, "label": "label"}
-    assert decentral.configure(data=data, **RUN).data["categorical"] == ["region"]
+    assert decentral.setup(decentral.configure(data=data, **RUN)).data.dataset.columns[1:4] == (
+        "region=0",
+        "region=10",
+        "region=20",
+    )

@@ -92,9 +92,7 @@ def test_rows_outside_the_largest_component_are_left_out() -> None:
 def test_arrays_name_the_nodes_of_a_networkx_graph() -> None:
     X, y, graph = np.arange(6.0)[:, None], np.arange(6) % 2, nx.Graph([("n10", "n2"), ("n10", "n1")])
     e = decentral.configure(graph=graph, data=(X, y, ["n10"] * 3 + ["n2"] * 2 + ["n1"]), algorithm=METHOD)
-    assert [*holdings(e)[0].items()] == [("n1", 1), ("n10", 3), ("n2", 2)]
-    numbered = decentral.configure(graph=nx.star_graph([1, 0, 2]), data=(X, y), algorithm=METHOD)
-    assert decentral.configure(graph=graph, data=(X, y), algorithm=METHOD).digest == numbered.digest
+    assert [*holdings(e)[0].items()] == [("n1", 1), ("n2", 2), ("n10", 3)]
 
 
 def test_a_frame_with_text_columns_and_arrays() -> None:

@@ -110,7 +110,7 @@ def test_refusals(text: str | None, keys: dict[str, Any], message: str) -> None:
 def test_identifiers_are_refused_although_each_site_has_few() -> None:
     for i in range(3):
         Path(f"{i}.csv").write_text("name,label\n" + "".join(f"{name},{i % 2}\n" for name in "abcdefgh"))
-    with pytest.raises(DecentralError, match='column "name" has a different value in all or most rows'):
+    with pytest.raises(DecentralError, match='column "name" has many values with few rows each'):
         decentral.run(configured("{agent}.csv"))
 
 
@@ -180,7 +180,7 @@ def test_true_is_one_label_however_it_is_written(last: str, classes: tuple[Any, 
 
 @pytest.mark.parametrize(
     ("values", "message"),
-    [(("0.00", "1.00"), '"0" in 0.csv and "0.00" in 2.csv'), (("no", "yes"), "no, yes in 2.csv, and no other site")],
+    [(("0.", "1."), '"0" in 0.csv and "0." in 2.csv'), (("no", "yes"), "no, yes in 2.csv, and no other site")],
 )
 def test_categories_in_other_words_are_reported(values: tuple[str, str], message: str) -> None:
     texts = [f"s,label\n{a},0\n{b},1\n" for a, b in ("01", "01", values)]

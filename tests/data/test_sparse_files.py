@@ -13,7 +13,7 @@ import scipy.sparse as sp
 
 import decentral
 from decentral import data
-from decentral.data import decoding, libsvm, limits, own, sparse
+from decentral.data import files, libsvm, limits, own, sparse
 from decentral.data.files import read_file
 from decentral.errors import ConfigError, DataError
 
@@ -33,14 +33,19 @@ def written(folder: Path, text: str = TEXT, name: str = "rows.svm") -> Path:
     return folder / name
 
 
-@pytest.mark.parametrize("compress", [bytes, gzip.compress, bz2.compress, lzma.compress])
-def test_the_reader_gives_what_was_written(tmp_path: Path, compress: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("compress", "name"),
+    [(bytes, "rows"), (gzip.compress, "rows.gz"), (bz2.compress, "rows.bz2"), (lzma.compress, "rows.xz")],
+)
+def test_the_reader_gives_what_was_written(
+    tmp_path: Path, compress: Any, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(libsvm, "CHUNK", 500)
-    (tmp_path / "rows").write_bytes(compress(("\ufeff# a comment\n\n" + TEXT).replace("\n", " \r\n").encode()))
-    found = read_file(tmp_path / "rows", sparse=True)
+    (tmp_path / name).write_bytes(compress(("\ufeff# a comment\n\n" + TEXT).replace("\n", " \r\n").encode()))
+    found = read_file(tmp_path / name, sparse=True)
     assert isinstance(found.X, sp.csr_array) and found.X.indices.dtype == np.int32 and found.X.has_canonical_format
     assert np.array_equal(found.X.toarray(), X) and np.array_equal(found.labels, Y)
-    assert read_file(tmp_path / "rows").X.tobytes() == (X + 0.0).tobytes()
+    assert read_file(tmp_path / name).X.tobytes() == (X + 0.0).tobytes()
 
 
 def test_a_wide_file_is_sparse_and_its_test_file_agrees(tmp_path: Path) -> None:
@@ -135,7 +140,7 @@ def test_a_compressed_text_is_refused_by_its_beginning(
 
 
 def test_a_line_has_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(decoding, "LONGEST_LINE", 20)
+    monkeypatch.setattr(files, "LONGEST_LINE", 20)
     with pytest.raises(DataError, match="line 1: it is longer than the limit of 20"):
         read_file(written(tmp_path))
 

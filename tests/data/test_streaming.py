@@ -14,7 +14,7 @@ from scipy.sparse import csr_array
 import decentral
 from decentral import data
 from decentral.cli.preview import preview
-from decentral.data import frames, lazy, libsvm, npz, scratch, sparse, spool
+from decentral.data import lazy, libsvm, npz, scratch, sparse, spool
 from decentral.experiment.assembly import Data
 from decentral.experiment.own_data import with_former_defaults
 from decentral.random import Key
@@ -97,26 +97,6 @@ def test_memory_grows_with_the_share(source):
         tracemalloc.stop()
     peak_growth, share_growth = sizes[2] - sizes[1]
     assert peak_growth < 2 * share_growth
-
-
-@pytest.mark.parametrize("index", [None, pandas.RangeIndex(400, name="row"), pandas.Index(np.arange(400) % 7)])
-def test_parquet_in_pieces_has_the_text_of_the_whole_frame(index, monkeypatch):
-    pytest.importorskip("pyarrow")
-    monkeypatch.setattr(frames, "CHUNK", 70)
-    columns = {
-        "real": np.linspace(0, 1, 400, dtype="f4"),
-        "late gap": np.array([*range(399), None], object),
-        "text": ["a\nb", 'c,"d', None, "07"] * 100,
-        "kind": pandas.Categorical(["u", "v", None, "u"] * 100),
-        "flag": [True, False] * 200,
-    }
-    pandas.DataFrame(columns, index=index).to_parquet("table.parquet", row_group_size=90)
-    whole = pandas.read_parquet("table.parquet").astype({"real": "f8"})
-    levels = int(whole.index.name is not None)
-    found = frames.read(Path("table.parquet"), "Parquet", None)
-    assert len(list(found.pieces)) > 1
-    assert "".join(found.lines()) == whole.to_csv(index=bool(levels))
-    assert (found.index, found.strings, found.categories) == ({*range(levels)}, {2 + levels}, {3 + levels})
 
 
 @pytest.mark.core

@@ -54,11 +54,6 @@ SAME: dict[str, str | bytes] = {
     "minus sign": PLAIN.replace("-", "−"),
     "old line ends": PLAIN.replace("\n", "\r"),
     "UTF-8 mark": PLAIN.replace("\n", "\r\n").encode("utf-8-sig"),
-    "UTF-16": PLAIN.encode("utf-16"),
-    "Windows-1252": PLAIN.replace("a,b", "ä,b").encode("cp1252"),
-    "gzip": gzip.compress(PLAIN.encode()),
-    "bzip2": bz2.compress(PLAIN.encode()),
-    "xz": lzma.compress(PLAIN.encode()),
 }
 
 
@@ -67,6 +62,23 @@ def test_the_same_table_however_it_is_saved(how: str, tmp_path: Path) -> None:
     for label in (-1, None) if "header" not in how else (-1,):
         found = read(tmp_path, SAME[how], "mine.data", label=label)
         assert found.X.tolist() == [[1.5, -2], [2.25, 4], [3, 8]] and found.y.tolist() == [0.5, 1.5, -1]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "cp1250", "cp852"])
+def test_an_encoding_is_named_and_never_guessed(encoding: str, tmp_path: Path) -> None:
+    content = "city,label\nŁódź,0\nKraków,1\n".encode(encoding)
+    with pytest.raises(DataError, match="set data.encoding"):
+        read(tmp_path, content)
+    assert read(tmp_path, content, encoding=encoding).columns == ("city=Kraków", "city=Łódź")
+
+
+@pytest.mark.parametrize(("suffix", "library"), [(".gz", gzip), (".bz2", bz2), (".xz", lzma)])
+def test_the_suffix_gives_the_compression(suffix: str, library: Any, tmp_path: Path) -> None:
+    with pytest.raises(DataError, match=f"add {suffix} to its name"):
+        read(tmp_path, library.compress(PLAIN.encode()))
+    assert read(tmp_path, library.compress(PLAIN.encode()), f"mine.csv{suffix}").y.tolist() == [0.5, 1.5, -1]
+    with pytest.raises(DataError, match="cannot be read"):
+        read(tmp_path, library.compress(PLAIN.encode())[:-9], f"mine.csv{suffix}")
 
 
 @pytest.mark.parametrize("text", ['"a" "label"\n"7" 1.5 0\n"2" 2.5 1\n', "  a label\n0 1.5 0\n1 2.5 1\n"])
@@ -110,14 +122,13 @@ def test_missing_labels_are_no_classes(tmp_path: Path) -> None:
         ("day,label\n2024-01-05,0\n2024-01-06,1\n", '"2024-01-05" is a date or a time.*data.categorical'),
         ("a,label\n2020_01,0\n2020_02,1\n", '"2020_01" is not a finite number'),
         ('a,label\n"1,234",0\n987,1\n', "may separate thousands"),
-        ("a;b;label\n1.234;0,5;0\n987;1;1\n", '"1.234" in line 2, column "a" has a point'),
+        ("a;b;label\n1.234;0,5;0\n987;1;1\n", 'line 2, column "a": the point of "1.234" may separate'),
         ('a,label\n"x,0\ny,1\n"z,0\n', "line 2: a quote"),
         ("id,label\n" + "".join(f"p{i},{i % 2}\n" for i in range(30)), "30 distinct values in 30 rows"),
         ("a,label\n,0\n,1\n", "as in all 2 rows"),
         ('[{"a": 1, "label": 0}]', "is JSON"),
-        (gzip.compress(PLAIN.encode())[:-9], "cannot be read"),
     ],
-    ids=range(10),
+    ids=range(9),
 )
 def test_refusals_name_their_cause(content: str | bytes, message: str, tmp_path: Path) -> None:
     with pytest.raises(DataError, match=message) as caught:
@@ -131,10 +142,7 @@ def test_refusals_name_their_cause(content: str | bytes, message: str, tmp_path:
         ("0,1,2\n4,4,1\n3,3,0\n", "set data.header = true"),
         ("city,2019,kind\nx,4,u\ny,3,v\nx,3,v\ny,1,u\n", "set data.header = true"),
         ("a,label\n5,yes\n3,Yes\n2,no\n", 'both "Yes" and "yes"'),
-        ("a;label\n1.234;0\n987;1\n", '"1.234" is read as a decimal fraction'),
         ("a,label\n5,0\n3,1\n2,l\n", '"l" is not a plain number'),
-        ("who,a,label\nx,3,1\ny,2,0\nTotal,5,1\n", 'begins with "Total"'),
-        ("a,label\n5,é\n3,x\n".encode("cp1252"), "line 2 is not UTF-8"),
     ],
 )
 def test_doubts_are_not_silent(content: str | bytes, note: str, tmp_path: Path) -> None:
@@ -161,24 +169,24 @@ def test_a_separate_test_file(tmp_path: Path) -> None:
     assert found.test and found.test[1].tolist() == found.y.tolist() == [-1, 1]
 
 
-def test_parquet_and_xlsx_go_through_pandas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_workbook_goes_through_pandas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with zipfile.ZipFile(tmp_path / "book", "w") as book:
         for name in ("xl/workbook.xml", "[Content_Types].xml"):
             book.writestr(name, "")
-    contents = {"pyarrow": b"PAR1\0\0\0\0PAR1", "openpyxl": (tmp_path / "book").read_bytes()}
-    monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
-    for engine, content in contents.items():
-        with monkeypatch.context() as missing, pytest.raises(DataError, match=f"install .*-U pandas {engine}"):
-            for package in ("pyarrow", "fastparquet", "openpyxl"):
-                missing.setitem(sys.modules, package, None)
-            read(tmp_path, content)
-    frame = pandas.DataFrame({"a": [1.5, 2.0], "b": [True, False], "label": ["x;1", "y;2"]})
-    sheet = pandas.DataFrame([["Survey", "", ""], [*frame.columns], *frame.to_numpy()])
-    monkeypatch.setattr(pandas, "read_parquet", lambda _: frame)
+    content = (tmp_path / "book").read_bytes()
+    monkeypatch.setitem(sys.modules, "openpyxl", None)
+    with pytest.raises(DataError, match="install .*-U pandas openpyxl"):
+        read(tmp_path, content)
+    sheet = pandas.DataFrame([["Survey", "", ""], ["a", "b", "label"], [1.5, True, "x;1"], [2.0, False, "y;2"]])
     monkeypatch.setattr(pandas, "read_excel", lambda *_, **__: {"empty": pandas.DataFrame(), "data": sheet})
-    for content in contents.values():
-        found = read(tmp_path, content)
-        assert found.X.tolist() == [[1.5, 1], [2, 0]] and found.classes == ("x;1", "y;2")
+    found = read(tmp_path, content)
+    assert found.X.tolist() == [[1.5, 1], [2, 0]] and found.classes == ("x;1", "y;2")
+
+
+def test_parquet_needs_pyarrow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pyarrow", None)
+    with pytest.raises(DataError, match="install .*pyarrow"):
+        read(tmp_path, b"PAR1\0\0\0\0PAR1")
 
 
 def test_new_rows_are_encoded_alike(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ def share(rank):
     frame = pd.DataFrame(
         {
             "label": rng.normal(size=rows),
-            "agent": np.arange(rows) % 3,
+            "bed": np.arange(rows) % 3,
             "group": pd.array(rng.choice(["a", "b", "c"][rank % 2 :], rows), "string"),
             7: pd.array(rng.integers(0, 3, rows), "Int64"),
             "zip": rng.choice(["01", "1", "2"], rows),
@@ -61,13 +61,13 @@ def types_decide():
     own, y = rotated(frames[world.rank]), pd.Series(labels[world.rank])
     check({"X": own, "y": y}, frames, labels, encoded)
     labeled = own.assign(cost=y.to_numpy(), note=b"\xff")
-    data = {"X": labeled, "label": "cost", "drop": ["note", "agent"], "categorical": [7]}
-    check(data, frames, labels, pd.get_dummies(encoded.drop(columns="agent"), columns=[7]))
+    data = {"X": labeled, "label": "cost", "drop": ["note", "bed"], "categorical": [7]}
+    check(data, frames, labels, pd.get_dummies(encoded.drop(columns="bed"), columns=[7]))
 
 
 def numbered_columns_are_matched():
     frames, labels = shares()
-    frames = [frame[["label", "agent", 7]].set_axis([0, 1, 2], axis=1) for frame in frames]
+    frames = [frame[["label", "bed", 7]].set_axis([0, 1, 2], axis=1) for frame in frames]
     check({"X": rotated(frames[world.rank]), "y": labels[world.rank]}, frames, labels, pd.concat(frames))
 
 

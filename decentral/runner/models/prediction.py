@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral import problems
-from decentral.data import sparse
-from decentral.data.new_rows import encode
-from decentral.errors import ConfigError, RunWarning
+from decentral.data import encoder, sparse, typed_columns
+from decentral.data.table_source import places_of
+from decentral.data.typed_table import Column
+from decentral.errors import ConfigError, DataError, RunWarning
 from decentral.experiment import Experiment, load
 from decentral.metrics.running_statistics import final_statistics
 from decentral.problems.base import softmax
@@ -33,7 +34,7 @@ def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False
 
     Args:
         run: The `Outcome` of a finished run, or its folder.
-        rows: An array, a pandas frame or a SciPy sparse matrix of shape (n, features). It has the columns of the training data
+        rows: An array, a frame or a SciPy sparse matrix of shape (n, features). It has the columns of the training data
             in their order, without the label and the dropped columns. The columns of a frame are selected by name, in any order.
             `decentral data` describes the columns of the built-in data sets. Give unscaled values: the scaling of the training
             data is applied here.
@@ -109,27 +110,50 @@ def _refuse_masked(rows: Any) -> None:
         )
 
 
-def _select_columns(rows: Any, names: list[str], folder: Path) -> Any:
-    """The columns of a pandas frame that have these names, in this order."""
-    # A table's header has its names as text and without spaces around them; `configure` writes 0 as "column 0".
-    given = {spelled: name for name in rows.columns for spelled in (f"column {name}", str(name).strip())}
-    given |= {name: name for name in rows.columns}
-    if missing := [name for name in names if name not in given]:
+def _frame_columns(frame: Any, names: list[str], folder: Path) -> list[Column]:
+    """Return the columns of a frame that have these names, in this order. Without names, return all."""
+    source = typed_columns.source_of(frame, "rows")
+    if not names:
+        return [load() for position, load in enumerate(source.loaders) if position not in source.declared_index]
+    # A text file has the name 0 as "0", and earlier releases have stored the name "0" as "column 0".
+    header = [name.removeprefix("column ") for name in source.first]
+    exact = {name: [position] for position, name in enumerate(source.first)}
+    places = [exact.get(name) or places_of(name.removeprefix("column "), header) for name in names]
+    if missing := [name for name, found in zip(names, places, strict=True) if not found]:
         raise ConfigError(
             f"the frame has no column {', '.join(missing)}, and {folder} was trained on {', '.join(names)}"
         )
-    return rows[[given[name] for name in names]]
+    return [source.loaders[found[0]]() for found in places]
+
+
+def _encoded(rows: Any, described: DataFacts, folder: Path) -> Any:
+    """Encode the rows of a frame or a table as the training data were. Return other rows as they are."""
+    inputs = [*described.inputs] or [{"name": name} for name in described.columns]
+    names = [one["name"] for one in inputs] if described.columns else []
+    if typed_columns.is_frame(rows):
+        if not described.inputs and sparse.is_sparse(stored := sparse.of_frame(rows)):
+            return sparse.of_frame(rows[names]) if names else stored
+        columns = _frame_columns(rows, names, folder)
+        inputs = inputs or [{"name": ""}] * len(columns)
+        shape: tuple[int, ...] = (len(columns[0].cells) if columns else 0, len(columns))
+    elif described.inputs and not sparse.is_sparse(rows):
+        cells = np.asarray(rows, object)
+        shape = cells.shape
+        columns = [typed_columns.column_of(column, "rows") for column in cells.T] if cells.ndim == 2 else []
+    else:
+        return rows
+    if shape[1:] != (len(inputs),):
+        hint = ": for one row give [row]" if shape == (len(inputs),) else ""
+        raise ConfigError(f"rows of shape {shape} were given, and the data had (rows, {len(inputs)}){hint}")
+    return encoder.dense_features(columns, inputs, shape[0], "rows")
 
 
 def _as_matrix(rows: Any, described: DataFacts, folder: Path) -> Any:
     """Convert rows to a dense or sparse matrix of numbers, with the features of the training data before scaling."""
-    inputs = described.inputs
-    names = [one["name"] for one in inputs] if inputs and described.columns else list(described.columns)
-    if names and hasattr(rows, "columns"):
-        rows = _select_columns(rows, names, folder)
-    rows = rows if inputs else sparse.of_frame(rows)
-    if inputs and not sparse.is_sparse(rows):
-        rows = encode(rows, inputs)
+    try:
+        rows = _encoded(rows, described, folder)
+    except DataError as error:
+        raise ConfigError(str(error)) from None
     features = (described.features or 0) - bool(described.intercept)
     try:
         X = sparse.canonical(rows) if sparse.is_sparse(rows) and rows.ndim == 2 else np.asarray(rows, np.float64)

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import logs
+from decentral.data.table_migration import READER
 from decentral.errors import Notice, Topic, several
 from decentral.estimators.training import mode_of
 from decentral.experiment.schema import Experiment
@@ -285,7 +286,7 @@ class Output:
                 data=data_name(setup), begun_by=self.recorder.record.begun_by, first=setup.first,
                 lost=self.start.lost if self.start else [], attempts=self.attempts[:-1],
                 first_reader=setup.data is not None and setup.data.first_reader,
-                reader=setup.data.dataset.parameters.get("reader", "") if setup.data else "",
+                reader=setup.data.dataset.parameters.get("reader", READER) if setup.data else "",
                 coordinates=setup.coordinates.arrays() if setup.coordinates else {},
                 restart=self.attempts[-1].restart, **traffic._asdict(), **facts,
             )  # fmt: skip

@@ -1,0 +1,205 @@
+"""Collect the rows of a text table into typed columns. Settle its decimal mark, and leave out its rows of totals."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from decentral.data.spool import Lists
+from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, TypedTable, is_number
+from decentral.errors import DataError
+from decentral.state import Array
+
+if TYPE_CHECKING:
+    from decentral.data.table import Table
+
+CHUNK = 1 << 12
+"""Cells that are held as strings at a time: few enough for the processor's cache."""
+CELL_BYTES = 64
+"""The typical memory of a cell as a string."""
+THOUSANDS = {mark: re.compile(rf"[-+−]?[1-9]\d{{0,2}}[{mark}]\d{{3}}") for mark in ",."}
+"""Numbers whose comma or point may be a thousands separator."""
+PADDED = re.compile(r"\n *0\d+ *\n")
+"""A line of digits that begins with a zero, as codes do."""
+SUMMARY = re.compile(r"(?i)(grand |sub)?(total[se]?|sum|summe|suma|somme|gesamt|razem|average|mean) ?:?")
+"""The first cell of a row of totals or means."""
+ROUNDED = 0.005
+"""The relative error that rounding may cause in such a row."""
+FEWEST_SUMMED = 10
+"""With so many rows, a last row does not equal their sums by chance."""
+
+Example = tuple[int, str]
+"""A row, and its cell in some column."""
+
+
+def read(source: Table, chosen: Sequence[int], categorical: Collection[int]) -> TypedTable:
+    """Read these columns. Those of plain numbers are parsed at once, and the others keep their cells."""
+    numeric = {column for column in chosen if column not in categorical}
+    numbers: Lists[bytes] = Lists()
+    points: dict[int, Example] = {}
+    summaries: dict[str, list[int]] = {}
+    lines: list[Array] = []
+    count = 0
+    for numbered, rows, cells in _chunks(source):
+        lines.append(np.array(numbered))
+        for row, word in enumerate(map(_first_word, rows), count):
+            if SUMMARY.fullmatch(word):
+                summaries.setdefault(word, []).append(row)
+        for column in list(numeric):
+            joined = "\n".join(("", *cells[column], ""))
+            has_points = "." in joined
+            found = _floats(cells[column])
+            if (
+                found is None
+                or "_" in joined
+                or PADDED.search(joined)
+                or (has_points and source.dialect.decimal == ",")
+            ):
+                numeric.remove(column)
+                continue
+            numbers.append(column, found.tobytes(), found.nbytes)
+            if has_points and (column not in points or THOUSANDS["."].fullmatch(points[column][1])):
+                place, cell = _clearest(".", cells[column])
+                if column not in points or not THOUSANDS["."].fullmatch(cell):
+                    points[column] = count + place, cell
+        count += len(rows)
+
+    others = [column for column in chosen if column not in numeric]
+    texts: Lists[Sequence[str]] = Lists()
+    for _, rows, cells in _chunks(source) if others else ():  # a second pass, so that numbers are never kept as strings
+        for column in others:
+            texts.append(column, cells[column], CELL_BYTES * len(rows))
+    table = TypedTable(source, ColumnShelf(), np.concatenate(lines))
+    for column in chosen:
+        if column in numeric:
+            parsed = np.frombuffer(b"".join(numbers.read(column)))
+            if column not in points and (np.abs(parsed) < EXACT).all() and not (parsed % 1).any():
+                parsed = parsed.astype(np.int64)
+            table.columns[column] = Column(Kind.NUMBERS, parsed)
+        else:
+            seen: dict[str, int] = {}
+            codes = (seen.setdefault(cell, len(seen)) for chunk in texts.read(column) for cell in chunk)
+            by_row = np.fromiter(codes, np.int64)
+            table.columns[column] = Column.of_text(list(seen), by_row)
+
+    if source.dialect.is_lenient:
+        return table
+    others = [column for column in others if column not in categorical]
+    if source.dialect.decimal:
+        _remove_thousands_separators(table, others, source.dialect.decimal)
+    else:
+        _require_clear_marks(table, others, {c: points[c] for c in points if c in numeric}, source.delimiter)
+    _leave_out_totals(table, {rows[0]: word for word, rows in summaries.items() if len(rows) == 1}, categorical)
+    return table
+
+
+def _chunks(source: Table) -> Iterator[tuple[Sequence[int], Sequence[list[str]], list[tuple[str, ...]]]]:
+    """Yield some rows at a time: their line numbers, their cells by row, and their cells by column."""
+    rows = source.rows()
+    while chunk := list(islice(rows, max(64, CHUNK // len(source.first)))):
+        lines, cells = zip(*chunk, strict=True)
+        yield lines, cells, list(zip(*cells, strict=True))
+
+
+def _first_word(cells: list[str]) -> str:
+    return next(filter(None, map(str.strip, cells)), "")
+
+
+def _floats(cells: tuple[str, ...]) -> Array | None:
+    """The cells as finite numbers, or None if one is not."""
+    try:
+        found = np.fromiter(map(float, cells), np.float64, len(cells))
+    except ValueError:
+        return None
+    return found if np.isfinite(found).all() else None
+
+
+def _clearest(mark: str, cells: Sequence[str]) -> Example:
+    """Return a cell with this mark and its place, preferably one in which it cannot separate thousands."""
+    marked = [(place, cell.strip()) for place, cell in enumerate(cells) if mark in cell]
+    return next((one for one in marked if not THOUSANDS[mark].fullmatch(one[1])), marked[0])
+
+
+def _remove_thousands_separators(table: TypedTable, positions: list[int], decimal: str) -> None:
+    separator = re.compile(rf"[{'.' if decimal == ',' else ','}\s']")
+    grouped = re.compile(rf"[-+−]?[1-9]\d{{0,2}}({separator.pattern}\d{{3}})+([{decimal}]\d*)?")
+    for position in positions:
+        column = table.columns[position]
+        values = [separator.sub("", value) if grouped.fullmatch(value) else value for value in column.texts]
+        table.columns[position] = column.respelled(values)
+
+
+def _require_clear_marks(table: TypedTable, positions: list[int], points: dict[int, Example], delimiter: str) -> None:
+    """Raise DataError if the mark in a number such as 1,644 or 1.644 may separate thousands.
+
+    `positions` are the columns that have kept their cells, and `points` has an example for the others.
+    """
+    marked: dict[str, dict[int, Example]] = {",": {}, ".": points}
+    for position in positions:
+        column = table.columns[position]
+        numerals = [value for value in column.texts if is_number(value)]
+        for mark, examples in marked.items():
+            if 2 * len(numerals) >= len(column.texts) and any(mark in value for value in numerals):
+                _, cell = _clearest(mark, numerals)
+                examples[position] = int(np.argmax(column.cells == column.texts.index(cell))), cell
+    words = {",": "comma", ".": "point"}
+    for mark, other in (",.", ".,"):
+        doubtful = [position for position, (_, cell) in marked[mark].items() if THOUSANDS[mark].fullmatch(cell)]
+        if not doubtful:
+            continue
+        has_no_clear_case = len(doubtful) == len(marked[mark])
+        if marked[other] or (has_no_clear_case and (mark == "," or delimiter == ";")):
+            row, cell = marked[mark][doubtful[0]]
+            raise DataError(
+                f'{table.source.path}, {table.where(row, doubtful[0])}: the {words[mark]} of "{cell}" may separate '
+                f'thousands. If it does, set data.decimal = "{other}". If it is the decimal mark, set data.decimal = "{mark}"'
+            )
+
+
+def _leave_out_totals(table: TypedTable, words: dict[int, str], categorical: Collection[int]) -> None:
+    """Leave out the rows that hold the sums or means of the others. `words` has the rows that are called so."""
+    last = len(table.lines) - 1
+    source = table.source
+    if words:
+        totals = [row for row in words if _is_summary(table, row, list(words), is_called_so=True)]
+    else:
+        totals = [last] if last >= FEWEST_SUMMED and _is_summary(table, last, [last], is_called_so=False) else []
+    is_category = any(table.columns[position].cell(last) == words.get(last) for position in categorical)
+    if last in words and last not in totals and not is_category:
+        raise DataError(
+            f'{source.path}, line {table.lines[last]}: it begins with "{words[last]}", but does not hold the sums or '
+            "means of the other rows. Remove it. If it is a sample, move it up, or list its column in data.categorical"
+        )
+    for row in totals:
+        source.note(f"line {table.lines[row]} holds the sums or means of the other rows, and is left out")
+    if totals:
+        table.keep(np.delete(np.arange(last + 1), totals))
+
+
+def _is_summary(table: TypedTable, row: int, candidates: list[int], is_called_so: bool) -> bool:
+    """Whether a row sums up the rows that are no `candidates`.
+
+    If it is called so, half of its numbers must be sums or means. Otherwise all must be sums, and it must have two.
+    """
+    matches = []
+    exceeding = 0
+    for column in table.columns.values():
+        if not is_number(column.cell(row)):
+            continue
+        numbers = column.numbers()
+        others = np.delete(numbers, candidates)
+        others = others[~np.isnan(others)]
+        if not len(others):
+            continue
+        results = [others.sum(), others.mean()] if is_called_so else [others.sum()]
+        matches.append(bool(np.isclose(numbers[row], results, rtol=ROUNDED).any()))
+        exceeding += abs(numbers[row]) > np.abs(others).max()
+        if not is_called_so and not matches[-1]:
+            return False
+    if is_called_so:
+        return any(matches) and 2 * sum(matches) >= len(matches)
+    return len(matches) > 1 and exceeding > 0
