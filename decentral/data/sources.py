@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Sequence
 from fnmatch import fnmatch
 from pathlib import Path
@@ -129,19 +128,17 @@ def _from_server(name: str, mirror: str | None, workplace: Path) -> tuple[Any, A
     else:
         places = [f"{mirror.rstrip('/')}/{name}/", f"{mirror.rstrip('/')}/"]
     log.info(f"downloading {name} ({megabytes:g} MB) from {places[-1] if mirror else places[0]}")
-    unfinished = workplace.with_name(f".{name}-unfinished")
     failures = []
     for number, place in enumerate(places):
         (folder := workplace / f"downloads-{number}").mkdir()
         try:
             for file in files:
-                transfer(place + file, folder / file, largest, unfinished)
+                transfer(place + file, folder / file, largest)
         except UnreachableError as error:
             if mirror and not isinstance(error, MissingFileError):  # its other folder is on the same server
                 raise
             failures.append(str(error))
             continue
-        shutil.rmtree(unfinished, ignore_errors=True)
         if publisher is None:
             return _read_archive(name, folder / files[0])
         return _read(name, publisher, [folder / file for file in files], workplace, f"the download from {place}")
