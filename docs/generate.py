@@ -333,7 +333,8 @@ def configuration() -> Iterator[str]:
     yield from ["## `[data]`", meanings.items("data", common)]
     sources = {
         "synthetic": parameters(synthetic, ["agents", "seed"]),
-        "file": parameters(read_file, ["sparse", "nodes", "site", "on_demand"]) + [Key("sample_weight"), Key("fewest_rows")],
+        "file": parameters(read_file, ["sparse", "nodes", "site", "on_demand"])
+        + [Key("sample_weight"), Key("fewest_rows")],
         "shakespeare": parameters(contexts, ["text", "role", "test"]),
         "file.py:function": [Key("params"), Key("regression")],
     }
