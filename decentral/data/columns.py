@@ -129,7 +129,7 @@ def _texts(column: Column) -> Array:
 def _without_row_numbers(table: TypedTable, features: list[int], roles: Roles) -> tuple[list[int], dict[int, str]]:
     """Leave out the columns that surely number the rows. Return the others, and the faults of those that may do so."""
     source = table.source
-    kept = []
+    kept: list[int] = []
     faults = {}
     for position in features:
         column = table.columns[position].typed()

@@ -105,7 +105,7 @@ def with_arrays(frame: Any, table: Mapping[str, Any], what: str) -> tuple[TypedS
     """Return the source of a frame with the arrays among the keys as further columns, and keys that name these."""
     source = typed_columns.source_of(frame, what)
     keys = with_names(table)
-    arrays = {key: keys.pop(key) for key in ("y", "agent") if key in keys}
+    arrays: dict[str, Any] = {key: keys.pop(key) for key in ("y", "agent") if key in keys}
     if "y" in arrays and "group" in keys:
         arrays["group"] = keys.pop("group")
     if "agent" in arrays and "agent" in source.first:

@@ -135,7 +135,8 @@ def arrow_source(path: Path | str, schema: Any, series: Callable[[int], Any], ro
                 levels = [source.append(numbers, "index", level["name"])]
     index = [source.first.index(level) for level in levels if level in source.first]
     order = index + [position for position in range(len(source.first)) if position not in index]
-    names, loaders = ([items[position] for position in order] for items in (source.first, source.loaders))
+    names = [source.first[position] for position in order]
+    loaders = [source.loaders[position] for position in order]
     return TypedSource(path, names, loaders, rows, declared_index=frozenset(range(len(index))))
 
 

@@ -43,7 +43,7 @@ def _name(column: Any) -> str:
 def _with_arrays(table: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
     keys = dict(table)
     frame = _as_pandas(keys.pop("X")).rename(columns=_name)
-    arrays = [key for key in ("y", "agent", "group") if key in keys and "y" in keys]
+    arrays: list[str] = [key for key in ("y", "agent", "group") if key in keys and "y" in keys]
     if sample_weights.is_array(keys.get(sample_weights.KEY)):
         keys[sample_weights.KEY] = np.asarray(keys[sample_weights.KEY], np.float64)
         arrays.append(sample_weights.KEY)

@@ -140,7 +140,7 @@ def _common_inputs(table: Table, names: list[str], ranks: Ranks) -> tuple[dict[s
     for position, name in enumerate(names):
         _check_before_sending(name, [(rows, found.get(position)) for rows, found in of_ranks])
 
-    values_of_ranks = ranks.all_gather({position: column.values for position, column in texts.items()})
+    values_of_ranks = ranks.all_gather({position: column.texts for position, column in texts.items()})
     holders = [{"path": f"the rows of rank {rank}"} for rank in range(ranks.size)]
     inputs: list[dict[str, Any]] = []
     for position, name in enumerate(names):

@@ -293,6 +293,7 @@ class Problem(Protocol):
 
     def refuse_single_samples(self) -> None:
         """Raise ProblemError if the gradients of single samples do not add up to that of the loss."""
+        return
 
     def refuse_table(self) -> None:
         """Raise ProblemError if the coefficients of all samples are too large to store."""

@@ -53,6 +53,7 @@ class TrainingListener:
         self._training.iterations.before_step(handle)
         self._training.gradients.before_step(parameters_of(handle.optimizer))
         self._training.prepare(handle.optimizer)
+        handle.scalars.forget_settings()
         if self._training.job.world.size > 1:
             self._training.learning_rates.before_step(handle)
         self._training.correction.before_step(handle)

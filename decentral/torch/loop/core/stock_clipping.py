@@ -11,7 +11,7 @@ import math
 import weakref
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from typing import Any
+from typing import Any, TypeAlias
 
 import torch
 from torch import Tensor
@@ -22,7 +22,7 @@ from decentral.torch import tensors
 from decentral.torch.loop.core.clipping import Progress
 from decentral.torch.loop.core.training import Training
 
-Parameters = Tensor | Iterable[Tensor]
+Parameters: TypeAlias = Tensor | Iterable[Tensor]
 FIRST_STEPS = 100
 """Other clipping than by the 2-norm is refused if it changes a gradient in these steps. A later case is rare, and must
 not end a long training."""

@@ -185,6 +185,7 @@ class Correction:
         for handle in handles.values():
             if handle.label in labels and handle.optimizer is not None:
                 handle.read_groups()
+                handle.scalars.forget_settings()
         for name, label in sorted(set().union(*(keys for keys, _, _ in every))):
             duals = self.duals.setdefault(name, {})
             if label not in duals:

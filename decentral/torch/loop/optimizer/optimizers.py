@@ -219,7 +219,6 @@ class Handle:
 
     def read_groups(self) -> list[int]:
         """Reread the parameter groups, which `add_param_group` may have changed, and return the ids of their parameters."""
-        self.scalars.forget_settings()
         groups = enumerate(self.optimizer.param_groups)
         self.group_numbers = {id(p): number for number, group in groups for p in group["params"]}
         return list(self.group_numbers)
