@@ -23,6 +23,11 @@ CELL_BYTES = 64
 """The typical memory of a cell as a string."""
 THOUSANDS = {mark: re.compile(rf"[-+−]?[1-9]\d{{0,2}}[{mark}]\d{{3}}") for mark in ",."}
 """Numbers whose comma or point may be a thousands separator."""
+GROUPED = {
+    ",": re.compile(r"[-+−]?[1-9]\d{0,2}([.\s']\d{3})+,\d+"),
+    ".": re.compile(r"[-+−]?[1-9]\d{0,2}([,\s']\d{3})+\.\d+"),
+}
+"""Numbers such as 1.234,5, which show that this is the decimal mark of their column."""
 PADDED = re.compile(r"\n *0\d+ *\n")
 """A line of digits that begins with a zero, as codes do."""
 SUMMARY = re.compile(r"(?i)(grand |sub)?(total[se]?|sum|summe|suma|somme|gesamt|razem|average|mean) ?:?")
@@ -92,6 +97,7 @@ def read(source: Table, chosen: Sequence[int], categorical: Collection[int]) -> 
     if source.dialect.decimal:
         _remove_thousands_separators(table, others, source.dialect.decimal)
     else:
+        _remove_evident_separators(table, others)
         _require_clear_marks(table, others, {c: points[c] for c in points if c in numeric}, source.delimiter)
     _leave_out_totals(table, {rows[0]: word for word, rows in summaries.items() if len(rows) == 1}, categorical)
     return table
@@ -131,6 +137,13 @@ def _remove_thousands_separators(table: TypedTable, positions: list[int], decima
         column = table.columns[position]
         values = [separator.sub("", value) if grouped.fullmatch(value) else value for value in column.texts]
         table.columns[position] = column.respelled(values)
+
+
+def _remove_evident_separators(table: TypedTable, positions: list[int]) -> None:
+    for position in positions:
+        for mark, pattern in GROUPED.items():
+            if any(map(pattern.fullmatch, table.columns[position].texts)):
+                _remove_thousands_separators(table, [position], mark)
 
 
 def _require_clear_marks(table: TypedTable, positions: list[int], points: dict[int, Example], delimiter: str) -> None:

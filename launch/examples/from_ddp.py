@@ -32,7 +32,7 @@ for epoch in range(peers.resume(FOLDER, optimizer, schedule), EPOCHS):  # from 0
         optimizer.zero_grad()
         loss = torch.nn.functional.cross_entropy(model(images), labels)
         loss.backward()
-        peers.clip_grad_norm_(model.parameters(), 1.0)  # by the norm of the mean gradient, as under DDP
+        torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
         optimizer.step()  # also exchanges with a partner
         schedule.step()
         total += loss.item()

@@ -48,6 +48,7 @@ def test_the_decimal_mark_settles_thousands(mark, other):
     assert read(text, decimal=mark).X.ravel().tolist() == [2.354, 987]
     assert read(f"{text}0{mark}5;1\n").X.ravel().tolist() == [2.354, 987, 0.5]
     assert read(f"{text}1{mark}234{mark}567{other}5;1\n", decimal=other).X[2, 0] == 1234567.5
+    assert read(f"{text}1{mark}234{other}5;1\n").X.ravel().tolist() == [2354, 987, 1234.5]
 
 
 @pytest.mark.parametrize(

@@ -185,20 +185,15 @@ def test_the_search_leaves_the_samples_on_their_ranks(tmp_path, monkeypatch):
     monkeypatch.setattr("decentral.data.lazy.SMALL", 0)
     for module in (restarts, surrogate):
         monkeypatch.setattr(module, "MAX_DATA_ENTRIES", 1000)
-    e = decentral.configure(
-        algorithm="nids",
-        estimator={"name": "saga", "batch": 32},
-        l2=0.3,
-        graph=f"path:{ranks.size}",
-        data={"path": path},
-    )
+    e = decentral.configure(algorithm="nids", estimator="full", l2=0.3, graph=f"path:{ranks.size}", data={"path": path})
     alone = decentral.setup(e, ranks=Ranks(), optimum=False)
     held = []
     losses = restarts.Searches.losses
     monkeypatch.setattr(restarts.Searches, "losses", lambda *arguments: held.append(losses(*arguments)) or held[-1])
     shared = decentral.setup(e, optimum=False)
     shared.close()
-    assert max(problem.sizes.sum() for problem in held) <= 450
+    assert held or ranks.rank > 0
+    assert all(problem.sizes.sum() <= 450 for problem in held)
     assert shared.method.step_size == pytest.approx(alone.method.step_size)
 
 

@@ -13,16 +13,17 @@ from decentral.preparation import common_data
 pytestmark = pytest.mark.mpi
 
 
-@pytest.mark.parametrize("differs", [False, True])
-def test_only_a_different_copy_is_sent_and_a_full_host_is_named(differs, tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_only_a_missing_copy_is_sent_and_a_full_host_is_named(is_missing, tmp_path, monkeypatch):
     ranks = Ranks.start()
     out = ranks.share(lambda: {"out": str(tmp_path)})["out"]
     monkeypatch.chdir(tmp_path)
     X = np.random.default_rng(0).normal(size=(90, 4))
-    X[50, 1] += differs and ranks.rank == 1
     np.save("X.npy", X)
     np.save("y.npy", np.arange(90) % 2)
-    os.utime("X.npy", (1e9, 1e9 + 60 * ranks.rank * (not differs)))
+    os.utime("X.npy", (1e9, 1e9 + 60 * ranks.rank))
+    if is_missing and ranks.rank == 1:
+        os.remove("X.npy")
 
     def require_space(size):
         if ranks.rank == 1:
@@ -37,6 +38,6 @@ def test_only_a_different_copy_is_sent_and_a_full_host_is_named(differs, tmp_pat
     said = []
     table = {"data": {"path": "X.npy", "labels": "y.npy"}, "graph": "path:9", "algorithm": "d-psgd", "out": out}
     decentral.setup(decentral.parse(table), say=said.append, formulas=True, optimum=False).close()
-    assert bool(sent) == differs
+    assert bool(sent) == is_missing
     if ranks.rank == 0:
-        assert any("stay in memory on" in text and "node1" in text for text in said) == differs
+        assert any("stay in memory on" in text and "node1" in text for text in said) == is_missing

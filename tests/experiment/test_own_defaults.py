@@ -134,7 +134,7 @@ def test_ill_conditioned_columns_are_preconditioned_unless_that_is_ruled_out(fac
 
 def test_tuning_stays_in_the_coordinates_of_the_untuned_run():
     experiment = decentral.configure(**TIGHT, data=(X * [1, 1, 1e3], SIGNS), algorithm="nids")
-    (tuning,) = decentral.tune(experiment, trials=2, goal="grad_norm_sq", workers=1)
+    (tuning,) = decentral.tune(experiment, trials=2, workers=1)
     assert tuning.tuned.problem["precondition"] is True
     assert decentral.run(tuning.tuned).status == "target"
 

@@ -44,6 +44,7 @@ def test_the_gradients_are_those_of_the_cpu(gloo, on_gpu, rank, monkeypatch):
         model = compressed("cuda:1")
         x = x.to("cuda:1")
         assert torch.equal(backward(model, x).cpu(), expected)
+        backward(model, x)  # The first three passes read the gradients, to find masks.
         costs = Costs(monkeypatch)
         with costs.counting(cuda):
             costs._within("backward", backward)(model, x)
