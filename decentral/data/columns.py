@@ -14,8 +14,8 @@ from decentral.data.dataset import Raw
 from decentral.data.doubts import Identifier
 from decentral.data.encoder import GAP, Input
 from decentral.data.nodes import Nodes
-from decentral.data.table_source import Source
-from decentral.data.typed_table import NULL, TRUTH, Column, Kind, TypedTable, is_marker, is_number
+from decentral.data.table_source import Source, TypedTable
+from decentral.data.typed_table import NULL, TRUTH, Column, Kind, is_marker, is_number
 from decentral.errors import DataError, listed
 from decentral.state import Array
 

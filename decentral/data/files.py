@@ -22,10 +22,10 @@ from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
 from decentral.data.sparse import checked as checked_sparse
 from decentral.data.sparse import is_sparse, stacked
-from decentral.data.table import Dialect, Sheet, Table
+from decentral.data.table import Sheet, Table
 from decentral.data.table_migration import LENIENT_READER, SECOND_READER
-from decentral.data.table_source import Source, as_list, places_of
-from decentral.data.typed_table import TypedTable
+from decentral.data.table_source import Source, TypedTable, as_list, places_of
+from decentral.data.text_columns import Dialect
 from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 

@@ -7,13 +7,13 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
 from decentral.data import doubts, text_columns
-from decentral.data.table_source import Source, folded
-from decentral.data.typed_table import TypedTable, as_float, is_number
+from decentral.data.table_source import TypedTable, folded
+from decentral.data.text_columns import Dialect, Row, TextSource
+from decentral.data.typed_table import as_float, is_number
 from decentral.errors import DataError
 
 DELIMITERS = "\t;|,"
@@ -21,28 +21,8 @@ DELIMITERS = "\t;|,"
 SAMPLE = 200
 """Rows from which the layout is inferred."""
 
-Row = tuple[int, list[str]]
-"""The number of the line on which a row begins, and its cells."""
 
-
-@dataclass(frozen=True)
-class Dialect:
-    """What the user has said about a text table. Whatever is None is inferred.
-
-    Attributes:
-        header: Whether the first row names the columns.
-        decimal: The decimal mark.
-        comments: Whether a full row that begins with "# " is a comment.
-        is_lenient: Whether totals are samples and every mark is a decimal one, as up to version 0.16.0.
-    """
-
-    header: bool | None = None
-    decimal: str | None = None
-    comments: bool | None = None
-    is_lenient: bool = False
-
-
-class Table(Source):
+class Table(TextSource):
     """Delimited text in which every row has as many cells as the first.
 
     Args:

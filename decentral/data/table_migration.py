@@ -10,7 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from decentral import text_files
-from decentral.data.typed_table import TRUTH, Column, Kind, TypedTable, is_marker
+from decentral.data.table_source import TypedTable
+from decentral.data.typed_table import TRUTH, Column, Kind, is_marker
 
 SECOND_READER = "0.2.0"
 """The value of data.reader with which an index is a feature and the types of a Parquet file are ignored."""

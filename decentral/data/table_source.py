@@ -6,12 +6,16 @@ import json
 import re
 import unicodedata
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, MutableMapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from decentral.data.typed_table import TypedTable, is_number
+import numpy as np
+
+from decentral.data.typed_table import Column, is_number
 from decentral.errors import DataError, listed_with_last, nearest, unknown
+from decentral.state import Array
 
 UNNAMED = re.compile(r"|Unnamed: \d+(\.\d+)*|__index_level_\d+__|\.\.\.1")
 """The names that pandas, Arrow and R give to an index that has none."""
@@ -113,3 +117,42 @@ class Source(ABC):
     def name(self, column: int) -> str:
         """A column as a configuration would give it."""
         return json.dumps(self.first[column], ensure_ascii=False) if self.header and self.first[column] else str(column)
+
+
+@dataclass
+class TypedTable:
+    """Some columns of a source, by their positions in it.
+
+    Attributes:
+        lines: The line or row number that messages give for each row.
+        held: The number of trailing rows that come from `test`.
+    """
+
+    source: Source
+    columns: MutableMapping[int, Column]
+    lines: Array
+    held: int = 0
+    test: Source | None = None
+
+    @property
+    def training_rows(self) -> int:
+        return len(self.lines) - self.held
+
+    def keep(self, rows: Array) -> None:
+        """Keep only these rows."""
+        self.held = int((rows >= self.training_rows).sum())
+        self.lines = self.lines[rows]
+        for position, column in self.columns.items():
+            self.columns[position] = column.taken(rows)
+
+    def append_test(self, test: TypedTable, positions: Sequence[int]) -> None:
+        """Append the rows of a test table, in which the columns have these positions."""
+        for own, position in zip(list(self.columns), positions, strict=True):
+            self.columns[own] = self.columns[own].followed_by(test.columns[position])
+        self.lines = np.concatenate((self.lines, test.lines))
+        self.held = len(test.lines)
+        self.test = test.source
+
+    def where(self, row: int, position: int) -> str:
+        other = f" of {self.test.path}" if self.test and row >= self.training_rows else ""
+        return f"{self.source.row_word} {self.lines[row]}{other}, column {self.source.name(position)}"

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import re
+from abc import abstractmethod
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from decentral.data.spool import Lists
-from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, TypedTable, is_number
+from decentral.data.table_source import Source, TypedTable
+from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, is_number
 from decentral.errors import DataError
 from decentral.state import Array
-
-if TYPE_CHECKING:
-    from decentral.data.table import Table
 
 CHUNK = 1 << 12
 """Cells that are held as strings at a time: few enough for the processor's cache."""
@@ -40,8 +39,39 @@ FEWEST_SUMMED = 10
 Example = tuple[int, str]
 """A row, and its cell in some column."""
 
+Row = tuple[int, list[str]]
+"""The number of the line on which a row begins, and its cells."""
 
-def read(source: Table, chosen: Sequence[int], categorical: Collection[int]) -> TypedTable:
+
+@dataclass(frozen=True)
+class Dialect:
+    """What the user has said about a text table. Whatever is None is inferred.
+
+    Attributes:
+        header: Whether the first row names the columns.
+        decimal: The decimal mark.
+        comments: Whether a full row that begins with "# " is a comment.
+        is_lenient: Whether totals are samples and every mark is a decimal one, as up to version 0.16.0.
+    """
+
+    header: bool | None = None
+    decimal: str | None = None
+    comments: bool | None = None
+    is_lenient: bool = False
+
+
+class TextSource(Source):
+    """Delimited text whose layout is known."""
+
+    dialect: Dialect
+    delimiter: str
+
+    @abstractmethod
+    def rows(self) -> Iterator[Row]:
+        """Yield the rows of samples, with a cell for each column."""
+
+
+def read(source: TextSource, chosen: Sequence[int], categorical: Collection[int]) -> TypedTable:
     """Read these columns. Those of plain numbers are parsed at once, and the others keep their cells."""
     numeric = {column for column in chosen if column not in categorical}
     numbers: Lists[bytes] = Lists()
@@ -103,7 +133,7 @@ def read(source: Table, chosen: Sequence[int], categorical: Collection[int]) -> 
     return table
 
 
-def _chunks(source: Table) -> Iterator[tuple[Sequence[int], Sequence[list[str]], list[tuple[str, ...]]]]:
+def _chunks(source: TextSource) -> Iterator[tuple[Sequence[int], Sequence[list[str]], list[tuple[str, ...]]]]:
     """Yield some rows at a time: their line numbers, their cells by row, and their cells by column."""
     rows = source.rows()
     while chunk := list(islice(rows, max(64, CHUNK // len(source.first)))):

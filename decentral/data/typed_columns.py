@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 
 from decentral.data import byte_strings
-from decentral.data.table_source import Source
-from decentral.data.typed_table import EXACT, NULL, Column, ColumnShelf, Kind, TypedTable, is_number, spelled
+from decentral.data.table_source import Source, TypedTable
+from decentral.data.typed_table import EXACT, NULL, Column, ColumnShelf, Kind, is_number, spelled
 from decentral.errors import DataError
 from decentral.state import Array
 

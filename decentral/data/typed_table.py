@@ -1,23 +1,20 @@
-"""The typed table. Text files, workbooks, Parquet files and frames all become one, and `encoder` makes features of it."""
+"""The columns of a typed table. Text files, workbooks, Parquet files and frames all become one, and `encoder` makes features of it."""
 
 from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, MutableMapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral.data.spool import Shelf
 from decentral.state import Array
-
-if TYPE_CHECKING:
-    from decentral.data.table_source import Source
 
 NUMBER = re.compile(r"[-+−]?(\d+[.,]?\d*|[.,]\d+)([eE][-+]?\d+)?")
 MARKERS = {"", "na", "n/a", "nan", "null", "?", "<na>", "#n/a", "#nv", "#div/0!", "#value!", "#ref!", "#num!", "#name?"}
@@ -170,42 +167,3 @@ class ColumnShelf(Shelf[int, Any]):
     def __getitem__(self, position: int) -> Column:
         kind, *others = super().__getitem__(position)
         return Column(Kind(kind), *others)
-
-
-@dataclass
-class TypedTable:
-    """Some columns of a source, by their positions in it.
-
-    Attributes:
-        lines: The line or row number that messages give for each row.
-        held: The number of trailing rows that come from `test`.
-    """
-
-    source: Source
-    columns: MutableMapping[int, Column]
-    lines: Array
-    held: int = 0
-    test: Source | None = None
-
-    @property
-    def training_rows(self) -> int:
-        return len(self.lines) - self.held
-
-    def keep(self, rows: Array) -> None:
-        """Keep only these rows."""
-        self.held = int((rows >= self.training_rows).sum())
-        self.lines = self.lines[rows]
-        for position, column in self.columns.items():
-            self.columns[position] = column.taken(rows)
-
-    def append_test(self, test: TypedTable, positions: Sequence[int]) -> None:
-        """Append the rows of a test table, in which the columns have these positions."""
-        for own, position in zip(list(self.columns), positions, strict=True):
-            self.columns[own] = self.columns[own].followed_by(test.columns[position])
-        self.lines = np.concatenate((self.lines, test.lines))
-        self.held = len(test.lines)
-        self.test = test.source
-
-    def where(self, row: int, position: int) -> str:
-        other = f" of {self.test.path}" if self.test and row >= self.training_rows else ""
-        return f"{self.source.row_word} {self.lines[row]}{other}, column {self.source.name(position)}"

@@ -10,7 +10,8 @@ import numpy as np
 
 from decentral.data import encoder, sparse, typed_columns
 from decentral.data.columns import not_a_number
-from decentral.data.typed_table import Column, Kind, TypedTable
+from decentral.data.table_source import TypedTable
+from decentral.data.typed_table import Column, Kind
 from decentral.errors import EstimatorError, listed
 from decentral.linear_model import samples
 

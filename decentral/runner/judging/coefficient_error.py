@@ -22,7 +22,7 @@ ACCURATE = 1e-3
 def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
     """Return a warning unless the bound shows that the mean of the final models x (n, d) is accurate. COLLECTIVE."""
     coordinates = setup.coordinates
-    if coordinates is None or setup.data is None or not experiment.problem["l2"]:
+    if coordinates is None or setup.data is None or not setup.data.l2:
         return []
     columns = coordinates.features - has_free_intercept(experiment)
     if columns < setup.data.rows:  # The intercept counts among the unknowns.
@@ -38,7 +38,7 @@ def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
     def penalized_norm(vector: Array) -> float:
         return float(np.linalg.norm(vector.reshape(-1, coordinates.features)[:, :columns]))
 
-    bound = penalized_norm(coordinates.original_gradients(gradient)) / experiment.problem["l2"]
+    bound = penalized_norm(coordinates.original_gradients(gradient)) / setup.data.l2
     size = penalized_norm(coordinates.to_original(mean))
     if bound <= ACCURATE * size:
         return []
