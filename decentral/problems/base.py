@@ -308,9 +308,9 @@ class Problem(Protocol):
 
         Returns:
             Three arrays of shape (n,), which hold each agent's smoothness constant L_i, its strong convexity constant
-            μ_i, and the largest smoothness constant of one of its samples. An unknown constant is NaN.
+            μ_i, and the largest smoothness constant of one of its samples. An unknown constant is NaN, as all are by default.
         """
-        ...
+        return np.full(self.n, np.nan), np.full(self.n, np.nan), np.full(self.n, np.nan)
 
 
 def weighted(problem: Any, values: Array, at: Any = slice(None)) -> Array:

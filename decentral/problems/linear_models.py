@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import cached_property
+from numbers import Real
 from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
 from decentral import kernels
-from decentral.errors import ProblemError, listed
+from decentral.errors import ConfigError, ProblemError, listed
 from decentral.kernels.csr import squared_norms
 from decentral.problems.base import (
     Problem,
@@ -47,7 +48,7 @@ class LinearModel(Problem):
     """Base class of generalized linear models, in which a sample with features a and target b has the loss φ(a·x, b).
 
     A subclass implements φ(t, b) as `loss`, and its first and second derivatives in t as `derivative` and `curvature`.
-    The class attribute `largest_curvature` is an upper bound on the second derivative.
+    The class attribute `largest_curvature` is a finite upper bound on the second derivative, or NaN if there is none.
 
     Args:
         X: The features of the S samples of the n local agents, stored consecutively by agent, shape (S, d). The array
@@ -61,7 +62,7 @@ class LinearModel(Problem):
 
     Raises:
         ProblemError: If an agent has no samples.
-        ConfigError: If `l2` is negative or not finite.
+        ConfigError: If `l2` is negative or not finite, or `largest_curvature` is negative or infinite.
     """
 
     X: Array
@@ -79,6 +80,7 @@ class LinearModel(Problem):
     sizes: Array = field(init=False)
 
     def __post_init__(self) -> None:
+        self._check_largest_curvature()
         self.X, self.y = np.ascontiguousarray(self.X), np.ascontiguousarray(self.y, dtype=self.X.dtype)
         self.n, self.d = len(self.ptr) - 1, self.X.shape[1]
         self.sizes = sizes_of(self.ptr, self.l2)
@@ -86,6 +88,14 @@ class LinearModel(Problem):
         self._device_samples: DeviceSamples | None = None
         in_kernels = {Logistic.derivative: True, LeastSquares.derivative: False}
         self._logistic = in_kernels.get(type(self).derivative)  # None if the kernels do not implement φ'.
+
+    def _check_largest_curvature(self) -> None:
+        bound = self.largest_curvature
+        if not isinstance(bound, Real) or bound < 0 or bound == np.inf:
+            raise ConfigError(
+                f"{type(self).__name__}.largest_curvature = {bound!r}: give a finite bound, at least 0, on "
+                'the second derivative of the loss, or float("nan") if it has none'
+            )
 
     @cached_property
     def _samples(self) -> tuple[Array, Array | None]:

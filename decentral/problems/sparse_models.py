@@ -94,6 +94,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
     accepts_sparse: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
+        self._check_largest_curvature()
         if not is_sparse(self.X):
             self.X = canonical(self.X).astype(self.X.dtype)
         self.y = np.ascontiguousarray(self.y, dtype=self.X.dtype)

@@ -363,7 +363,8 @@ def _state(method: Any, case: Case, count: int) -> list[str]:
         found.append("no bytes were sent: all communication must go through the neighborhood")
     elif float(method.vectors).is_integer() and hood.vectors != count * method.vectors:  # else an average
         found.append(
-            f"it exchanges {hood.vectors / count:g} vectors per round, but declares vectors = {method.vectors}"
+            f"it exchanges {hood.vectors / count:g} vectors per round, but declares vectors = {method.vectors}: "
+            f"write `vectors = {hood.vectors / count:g}` in the class, without a type"
         )
     if not setup.oracle.evaluations.all():
         found.append("an agent computed no gradient through the oracle: all gradients must come from the oracle")

@@ -12,6 +12,7 @@ from decentral.compressors import Compressor
 from decentral.errors import ConfigError, DecentralError, NonFiniteError, TransportError
 from decentral.problems import OwnData, Problem, gradient
 from decentral.problems.base import softmax
+from decentral.problems.linear_models import LinearModel
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -375,7 +376,7 @@ def check_problem(problem: Any, **keys: Any) -> None:
         return kind.build(OwnData(np.array(own), 3, dtype, X[at].astype(dtype), y[at], ptr, classes), table)
 
     instance = make()
-    required = ["coefficients", "combine", "regularizer", "evaluate", "constants"]
+    required = ["coefficients", "combine", "regularizer", "evaluate"]
     if instance.convex:
         required.append("hessian")
     found = _missing(instance, Problem, required)
@@ -449,16 +450,21 @@ def _curvature(p: Any, make: Any, x: Agents) -> list[str]:
     L, mu, L_max = p.constants()
     if any(np.shape(a) != (3,) for a in (L, mu, L_max)):
         return ["constants does not return three arrays of shape (n,)"]
+    if np.isinf([L, L_max]).any():
+        return ["constants returns an infinite L or L_max: return NaN if the curvature has no bound"]
+    remedy = ""
+    if isinstance(p, LinearModel):
+        remedy = f': raise largest_curvature = {p.largest_curvature:g}, or give float("nan") if there is no bound'
     found, distance = [], np.linalg.norm(2 * x, axis=1)
     if (np.linalg.norm(gradient(p, x) - gradient(p, -x), axis=1) > L * distance * (1 + 1e-9)).any():
-        found.append("the gradient is not L-Lipschitz")
+        found.append(f"the gradient is not L-Lipschitz{remedy}")
     if (L_max < L * (1 - 1e-9)).any():
         found.append("the per-sample constant L_max is less than L")
     if not _missing(p, Problem, ["hessian"]):
         for row in range(3):
             eigenvalues = np.linalg.eigvalsh(make([row]).hessian(x[row]))
             if eigenvalues[-1] > L[row] * (1 + 1e-9):
-                found.append("the largest eigenvalue of the Hessian is above L")
+                found.append(f"the largest eigenvalue of the Hessian is above L{remedy}")
             if p.convex and eigenvalues[0] < mu[row] * (1 - 1e-9) - 1e-12:
                 found.append("the smallest eigenvalue of the Hessian is below μ")
     return found
@@ -497,7 +503,7 @@ def _conventions(p: Any, make: Any, x: Agents) -> list[str]:
     """Gradients must keep float32, all agents must share `start`, and error rates must be fractions."""
     found = []
     if gradient(make(dtype="float32"), x.astype(np.float32)).dtype != np.float32:
-        found.append("the gradients of a float32 run are not float32")
+        found.append("the gradients of a float32 run are not float32: convert y, which keeps its type, to that of X")
     if p.x0 == "model" and (p.start is None or p.start.shape != (p.d,) or not np.array_equal(p.start, make([2]).start)):
         found.append('x0 is "model", but `start` is not one vector (d,) shared by all agents')
     if p.classes and not ((0 <= p.error_rate(x)) & (p.error_rate(x) <= 3)).all():

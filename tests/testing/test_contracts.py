@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
+import decentral
 from decentral.compressors.base import Compressor, expect
+from decentral.errors import ConfigError
 from decentral.problems import Logistic, Problem, Softmax
+from decentral.problems.linear_models import LinearModel
+from decentral.problems.sparse_models import SparseLinearModel
 from decentral.testing import ContractError, check_compressor, check_problem
 from tests.testing.own_parts import Huber, Short
 
@@ -134,3 +139,53 @@ def test_broken_problems(message: str) -> None:
     with pytest.raises(ContractError) as found:
         check_problem(PROBLEMS[message])
     assert message in str(found.value)
+
+
+def poisson(bound: Any, base: Any = LinearModel) -> Any:
+    @dataclass(eq=False)
+    class Poisson(base):
+        name = "poisson"
+        largest_curvature = bound
+
+        def loss(self, t: Any, b: Any) -> Any:
+            return np.exp(t) - b * t
+
+        def derivative(self, t: Any, b: Any) -> Any:
+            return np.exp(t) - b
+
+        def curvature(self, t: Any, b: Any) -> Any:
+            return np.exp(t)
+
+    return Poisson
+
+
+@pytest.mark.parametrize("base", [LinearModel, SparseLinearModel])
+@pytest.mark.parametrize("bound", [np.inf, -1.0, None])
+def test_a_largest_curvature_that_is_no_bound_is_refused_by_its_name(bound: Any, base: Any) -> None:
+    with pytest.raises(ConfigError, match=rf'Poisson.largest_curvature = {bound}: .* float\("nan"\)'):
+        check_problem(poisson(bound, base))
+
+
+def test_a_largest_curvature_that_is_too_small_is_named_and_the_remedy_passes() -> None:
+    with pytest.raises(ContractError, match="raise largest_curvature = 1, or give"):
+        check_problem(poisson(1.0))
+    check_problem(poisson(np.nan))
+
+
+def test_infinite_constants_break_the_contract() -> None:
+    unbounded = changed("constants", lambda found, p: (found[0] * np.inf, found[1], found[2] * np.inf), Huber)
+    with pytest.raises(ContractError, match="infinite L or L_max"):
+        check_problem(unbounded)
+
+
+def test_a_problem_without_constants_passes_and_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("unknown.py").write_text(
+        "from decentral.problems import Logistic, Problem\nclass Unknown(Logistic):\n    constants = Problem.constants\n"
+    )
+    check_problem("unknown.py:Unknown")
+    method = {"name": "nids", "step_size": 0.2}
+    experiment = decentral.configure(
+        problem={"name": "unknown.py:Unknown"}, algorithm=method, graph="ring:3", data="synthetic", target={"gap": 1e-6}
+    )
+    assert decentral.run(experiment).status == "target"
