@@ -183,6 +183,13 @@ class Algorithm(Protocol):
         """Return upper limits of keys, such as ``{"step_size": 0.5 / facts.L}``. No automatic value exceeds them."""
         return {}
 
+    def safe_mixing_step(self, facts: Facts) -> float | None:
+        """Return the ``mixing_step`` up to which over-relaxation is stable with the other values, or None if it is unknown.
+
+        The first restart lowers a larger one to it and keeps the step size.
+        """
+        return None
+
     def dual_speed(self) -> float:
         """Return how fast the dual variable moves for its ``dual_step``, relative to its speed without compression."""
         return 1.0
@@ -290,6 +297,7 @@ class Algorithm(Protocol):
 OPTIONAL = (
     "optimizer_rule", "rescale", "check_mixing", "ceilings", "dual_step_excess", "dual_speed", "needs_slow_reference",
     "over_relaxed_values", "restart_fallback", "check_chosen_values", "unused_keys", "for_failing_edges",
+    "safe_mixing_step",
 )  # fmt: skip
 """The methods of `Algorithm` that any class gets, like its attributes."""
 

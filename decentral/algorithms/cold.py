@@ -53,7 +53,7 @@ from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, aut
 from decentral.algorithms.checks import check_positive, check_scale, warn_contractive, warn_relative
 from decentral.algorithms.compression_error import kept_share, variance
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.stability import USUAL_MIXING, largest_mixing
+from decentral.algorithms.stability import USUAL_MIXING, largest_mixing, mixing_ceiling, safe_over_relaxation
 from decentral.compressors import Absolute, Quantize
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.steps import take_steps
@@ -86,6 +86,12 @@ class COLD(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
+
+    def ceilings(self, facts: Facts) -> dict[str, float]:
+        return {"mixing_step": mixing_ceiling(facts, dual_step=1.0)}
+
+    def safe_mixing_step(self, facts: Facts) -> float:
+        return safe_over_relaxation(facts, variance(self.compressor, facts), reference_step=1.0)
 
     def tuned(self, facts: Facts) -> COLD:
         mixing = self._mixing_step(facts)

@@ -85,7 +85,13 @@ from decentral.algorithms.base import (
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
 from decentral.algorithms.compression_error import lag, late_share, variance
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.stability import USUAL_MIXING, largest_mixing
+from decentral.algorithms.stability import (
+    USUAL_MIXING,
+    exact_mixing_limit,
+    largest_mixing,
+    mixing_ceiling,
+    safe_over_relaxation,
+)
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
@@ -115,7 +121,7 @@ def largest_mixing_step(
     """
     if reference_step is None:
         reference_step = min(0.5, 1 / (1 + omega))
-    uncompressed = min(USUAL_MIXING, 0.95 * 8 / (2 + kappa))
+    uncompressed = min(USUAL_MIXING, exact_mixing_limit(kappa))
     mixing = largest_mixing(omega, reference_step=reference_step, dual_step=kappa, momentum=momentum, most=uncompressed)
     mixing_step = mixing / facts.beta_w
     if kappa > 1:
@@ -178,6 +184,13 @@ class LeadFamily(Algorithm):
     def needs_slow_reference(self: Any, facts: Facts) -> bool:
         """Return whether the formulas for a biased sparsifier apply. They were derived for the published dual update."""
         return self.has_published_dual_update and late_share(self.compressor, facts) is not None
+
+    def ceilings(self: Any, facts: Facts) -> dict[str, float]:
+        return {"mixing_step": mixing_ceiling(facts, auto(self.dual_step, 1.0))}
+
+    def safe_mixing_step(self: Any, facts: Facts) -> float:
+        omega = variance(self.compressor, facts)
+        return safe_over_relaxation(facts, omega, self.reference_step, self.dual_step, self.momentum)
 
     def over_relaxed_values(self: Any, facts: Facts, rate: float) -> dict[str, float]:
         if self.has_published_dual_update and is_auto(self, "mixing_step"):

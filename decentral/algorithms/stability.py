@@ -19,6 +19,8 @@ from typing import Any
 
 import numpy as np
 
+from decentral.algorithms.facts import Facts
+
 MARGIN = 2 / 3
 DOUBLINGS = 40
 """`gain` follows an error for 2 to the power of this many rounds."""
@@ -26,6 +28,8 @@ SMALLEST = 1e-6
 """The least fraction of a step size that `largest_stable` returns."""
 USUAL_MIXING = 1.8
 """The default of γ λ_max(I − W) without compression, for LEAD, CEDAS and COLD. It is 0.9 of the bound in LEAD's paper."""
+NEAR_LIMIT = 0.95
+"""The share of a limit of γ that they may use."""
 SLOW = 0.005
 """The eigenvalue of a slow mode, as a share of the largest one."""
 
@@ -88,6 +92,32 @@ def largest_stable(gain_at: Callable[[float], float], omega: float, most: float)
         else:
             high = middle
     return low
+
+
+def exact_mixing_limit(dual_step: float) -> float:
+    """Return the largest γ λ_max(I − W) of LEAD, CEDAS and COLD with exact messages. They diverge from 8/(2 + κ) on."""
+    return NEAR_LIMIT * 8 / (2 + dual_step)
+
+
+def mixing_ceiling(facts: Facts, dual_step: float) -> float:
+    """Return the largest automatic γ of these methods. Both the fastest and the slowest mode of the graph limit it.
+
+    If γ times the spectral gap is 2, a round averages a complete graph exactly. The agents' own curvature then no longer
+    limits the step size, so a search raises it to where the noise of minibatches makes the mean model unstable.
+    """
+    ceiling = exact_mixing_limit(dual_step) / facts.beta_w
+    if facts.gap > 0:
+        return min(ceiling, NEAR_LIMIT * 2 / facts.gap)
+    return ceiling
+
+
+def safe_over_relaxation(
+    facts: Facts, omega: float, reference_step: float, dual_step: float = 1.0, momentum: float = 0.0
+) -> float:
+    """Return the γ of these methods, at least 1, up to which over-relaxation is stable with compression noise."""
+    most = exact_mixing_limit(dual_step)
+    mixing = largest_mixing(omega, reference_step, dual_step, momentum, most)
+    return max(1.0, mixing / facts.beta_w)
 
 
 @lru_cache(maxsize=256)

@@ -38,8 +38,12 @@ from decentral.problems.pooled import with_mean_size
 from decentral.state import Array
 
 FORMULAS = Candidate({})
-RESTART_FACTORS = (0.5, 0.125, 0.0)
-"""Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
+RESTART_FACTORS = (0.5, 0.125)
+"""Factors of the step size in successive restarts. The last resort is the formulas."""
+OVER_RELAXED_FACTORS = (1.0, 0.25)
+"""The same if the first restart only takes back an unsafe over-relaxation."""
+UNSAFE = 1.05
+"""A mixing step is unsafe from this multiple of the safe one on. Taking back less would repeat the failure."""
 
 
 @dataclass(frozen=True)
@@ -243,7 +247,6 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     `formulas` has the values of the method's own formulas.
     """
     yield first
-    method, d = method_of(searches.setup), searches.facts.d
     plan = searches.plan
     if plan.fragile_key == REFERENCE:
         for restart in range(1, plan.restarts + 1):
@@ -260,8 +263,9 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
                 smaller["step_size"] = max(values["step_size"] / 1.5**restart, least)
             yield Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart, is_rough=True)
         return
+    method = dataclasses.replace(method_of(searches.setup), **{**formulas, **first.numbers})
     for restart in range(1, plan.restarts):
-        smaller = more_careful(first.numbers, method, d, restart)
+        smaller = more_careful(first.numbers, method, searches.facts, restart)
         if not smaller:
             break
         slowdown = max(first.numbers[name] / value for name, value in smaller.items())
@@ -269,18 +273,29 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     yield FORMULAS
 
 
-def more_careful(numbers: dict[str, Any], method: Method, d: int, again: int) -> dict[str, Any]:
-    """Return smaller values for some of the searched `numbers`, for restart number `again` (1 to 3).
+def more_careful(numbers: dict[str, Any], method: Method, facts: Facts, restart: int) -> dict[str, Any]:
+    """Return smaller values for some of the searched `numbers`, which `method` has, for restart 1 or 2.
 
     An empty result means that the default formulas apply. Mixing amplifies compression noise, so it shrinks too.
     """
-    factors = {"step_size": RESTART_FACTORS[again - 1]}
-    omega = compressor_of(method).omega(d)
+    mixing_step = numbers.get("mixing_step", 0.0)
+    safe = method.safe_mixing_step(facts)
+    factor = RESTART_FACTORS[restart - 1]
+    if safe is not None and mixing_step > UNSAFE * safe:
+        factor = OVER_RELAXED_FACTORS[restart - 1]
+    omega = compressor_of(method).omega(facts.d)
+    names = [STEP]
     if omega is None or omega > NEGLIGIBLE_VARIANCE:
-        factors |= dict.fromkeys(("mixing_step", "dual_step"), factors["step_size"])
-    elif factors["step_size"] and numbers.get("mixing_step", 1.0) > 1:  # it may be unstable with every step size
-        factors["mixing_step"] = 1 / numbers["mixing_step"]
-    return {name: numbers[name] * factor for name, factor in factors.items() if name in numbers and factor}
+        names += ["mixing_step", "dual_step"]
+    smaller = {name: numbers[name] * factor for name in names if name in numbers}
+
+    # A safe over-relaxation stays at first, because on a dense graph it allows a much larger step size.
+    most_mixing = 1.0
+    if safe is not None and restart == 1:
+        most_mixing = safe
+    if smaller.get("mixing_step", mixing_step) > most_mixing:
+        smaller["mixing_step"] = most_mixing
+    return smaller
 
 
 def _with_slower_reference(

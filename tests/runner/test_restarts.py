@@ -247,4 +247,5 @@ def test_a_restart_takes_back_an_over_relaxed_mixing_step(tmp_path, monkeypatch)
     e = parsed(**QUADRATIC, algorithm="lead", graph="ring:8", out=str(tmp_path), target={"grad_norm_sq_worst": 1e-8})
     attempts = heard(e)[0].record["attempts"]
     assert [a["reason"] for a in attempts] == ["blow_up", "target_reached"]
-    assert attempts[1]["parameters"]["mixing_step"] == pytest.approx(1)
+    assert attempts[1]["parameters"]["mixing_step"] == pytest.approx(1.9)
+    assert attempts[1]["parameters"]["step_size"] == 0.5
