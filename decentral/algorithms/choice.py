@@ -37,7 +37,7 @@ class Choice:
     Attributes:
         parameters: The method's scalar parameters, and the table of its compressor or estimator if that was chosen.
         origins: The origin of each key of [algorithm] that the method uses. The estimator's are dotted: "estimator.batch".
-        may_shorten_step: Whether a restart would have a smaller step_size.
+        may_damp_noise: Whether a restart would have a smaller step_size, or other values for a biased compressor.
     """
 
     parameters: dict[str, Any] = field(default_factory=dict)
@@ -47,7 +47,7 @@ class Choice:
     plan: str = ""
     is_rough: bool = False
     may_restart: bool = False
-    may_shorten_step: bool = False
+    may_damp_noise: bool = False
     restarts_if_untrained: bool = False
     search_failed: bool = False
     forecast: str = ""

@@ -22,6 +22,7 @@ from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.plan import STEP, Goal
 from decentral.autotune.restarts import FORMULAS, Ladder, Searches, candidates
+from decentral.autotune.search import biased_gossip
 from decentral.errors import DivergedError, Notice, ProblemError, Topic
 from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
@@ -274,7 +275,8 @@ class Draft(Choice):
         is_last_resort = ladder.is_fallback(self.parameters) and is_auto(self.method, STEP)
         can_shrink = not is_last_resort and self._can_shrink(successor)
         self.may_restart = can_shrink or successor.has_untried_fallback
-        self.may_shorten_step = can_shrink and is_auto(self.method, STEP)
+        is_biased = biased_gossip(self.method, self.facts.d)
+        self.may_damp_noise = (can_shrink and is_auto(self.method, STEP)) or (self.may_restart and is_biased)
         is_searched_network = math.isnan(self.facts.L) and STEP in self.searches.plan.keys
         begins_untrained = _begins_untrained(self.searches.experiment, checkpoint)
         self.restarts_if_untrained = can_shrink and is_searched_network and begins_untrained and ladder.restart == 0

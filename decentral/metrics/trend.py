@@ -85,10 +85,10 @@ class Spans(dict[int, Span]):
         """Whether all of the last complete span lies far below the first value."""
         return self.ago(1).most < DEEP * self.first
 
-    def keeps_its_range(self, latest: float) -> bool:
-        """Whether an error is as high as in the span before last. Its least value may still have fallen, by chance."""
-        before = self.ago(2)
-        return latest > before.least and not has_fallen(before.most, self.ago(1).most)
+    def keeps_its_range(self, latest: float, since: int = 2) -> bool:
+        """Whether an error is as high as in the span `ago(since)`. Its least value may still have fallen, by chance."""
+        before = self.ago(since)
+        return latest > before.least and not has_fallen(before.most, self.ago(since - 1).most)
 
     def trend(self, latest: float) -> Trend:
         """Return the trend of an error that has three spans or more, and whose last value is `latest`."""

@@ -8,7 +8,9 @@ import pytest
 
 import decentral
 from decentral.autotune import sampling_noise
+from decentral.autotune.candidate import Candidate
 from decentral.autotune.own_models import Scorer
+from decentral.autotune.restarts import Searches
 from decentral.autotune.trial import Trials
 from decentral.preparation import cache
 
@@ -118,3 +120,85 @@ def test_a_searched_value_has_run_in_a_trial_with_all_other_values(monkeypatch):
         assert "search" not in sources or asdict(setup.method) in tried, keys
         seen |= sources
     assert {"search", "derived"} <= seen
+
+
+def dense_keys(graph, seed):
+    return {
+        "graph": graph,
+        "seed": seed,
+        "data": "breast-cancer",
+        "l2": 0.01,
+        "rounds": "auto",
+        "target": TARGET["target"],
+    }
+
+
+@pytest.mark.parametrize("name", ["lead", "cedas", "cold"])
+def test_a_baseline_has_no_cliff_on_a_complete_graph(name):
+    outcome = run(dense_keys("complete:16", 0), {"name": name, "compressor": "quantize:8", "estimator": "saga"})
+    assert outcome.status == "target" and len(outcome.record["attempts"]) == 1
+    assert outcome.record["parameters"]["mixing_step"] == pytest.approx(1.9)
+    assert outcome.rounds < 60
+
+
+@pytest.mark.parametrize(
+    ("graph", "algorithm", "ceiling"),
+    [
+        ("complete:8", {"name": "lead"}, 1.9),
+        ("ring:8", {"name": "cold"}, 1.9),  # λ_max(I − W) = 4/3, so the method diverges from 2 on.
+        ("star:8", {"name": "cedas"}, 0.95 * 8 / 3),
+        ("ring:8", {"name": "lead", "dual_step": 2.0}, 0.95 * 1.5),
+    ],
+)
+def test_the_ceiling_of_the_mixing_step_follows_the_graph(graph, algorithm, ceiling):
+    experiment = decentral.configure(
+        graph=graph, problem="quadratic", rounds=10, algorithm=algorithm | {"step_size": 0.1, "mixing_step": 0.5}
+    )
+    setup = decentral.setup(experiment, optimum=False)
+    assert setup.method.ceilings(setup.facts) == {"mixing_step": pytest.approx(ceiling)}
+
+
+def restarted(monkeypatch, keys, algorithm, numbers):
+    """Return the attempts of a run whose search finds these numbers."""
+    monkeypatch.setattr(Searches, "first", lambda searches: Candidate(numbers, expected=100.0))
+    outcome = run(keys, algorithm)
+    assert outcome.status == "target"
+    return [attempt["parameters"] for attempt in outcome.record["attempts"]]
+
+
+@pytest.mark.parametrize("name", ["lead", "cedas", "cold"])
+def test_a_restart_takes_back_an_unsafe_over_relaxation_before_it_shortens_the_step(monkeypatch, name):
+    keys = TARGET | {"graph": "ring:16", "problem": {"name": "quadratic", "d": 100, "mu": 0.1}, "rounds": 1000}
+    algorithm = {"name": name, "compressor": "quantize:4"}
+    first, second = restarted(monkeypatch, keys, algorithm, {"step_size": 0.5, "mixing_step": 2.5})
+    assert second["step_size"] == first["step_size"]
+    assert 1 < second["mixing_step"] < 1.7
+
+
+def test_a_restart_keeps_a_safe_over_relaxation(monkeypatch):
+    """With a mixing step of 1, half of this step size is still unstable."""
+    algorithm = {"name": "lead", "compressor": "quantize:8", "estimator": "full"}
+    _, second = restarted(monkeypatch, dense_keys("complete:16", 0), algorithm, {"step_size": 10.0, "mixing_step": 1.9})
+    assert (second["step_size"], second["mixing_step"]) == (5.0, 1.9)
+
+
+@pytest.mark.parametrize(("rounds", "restart"), [(2000, 2000), (5000, 2060)])
+def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(rounds, restart):
+    keys = {
+        "graph": "ring:6",
+        "data": {"name": "synthetic", "features": 20, "samples": 40},
+        "l2": 0.05,
+        "rounds": rounds,
+        "target": TARGET["target"],
+        "record": {"every": 20},
+    }
+    algorithm = {"name": "lt-admm-cc", "compressor": "top-k:5", "estimator": "saga", "step_size": 0.1, "local_steps": 5}
+    stalled, last = run(keys, algorithm).record["attempts"]
+    assert (stalled["reason"], stalled["round"]) == ("stalled", restart)
+    assert last["reason"] == "target_reached" and last["parameters"]["step_size"] == 0.1
+
+
+def test_a_run_that_is_only_too_short_does_not_restart():
+    keys = TARGET | {"graph": "ring:6", "problem": {"name": "quadratic", "mu": 0.001}, "rounds": 1000}
+    outcome = run(keys, {"name": "cold", "compressor": "top-k:5", "step_size": 0.002})
+    assert [attempt["reason"] for attempt in outcome.record["attempts"]] == ["finished"]

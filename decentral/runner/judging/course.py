@@ -100,9 +100,9 @@ class Course:
 
     @property
     def trend(self) -> Trend:
-        """A burst of noise may pass, so it counts as a cycle only if a restart would shorten the step size."""
+        """A burst of noise may pass, so it counts as a cycle only if a restart would damp it."""
         trend = self.errors.trend(self.error)
-        if trend is Trend.FALLS and self.setup.choice.may_shorten_step and self.errors.keeps_its_range(self.error):
+        if trend is Trend.FALLS and self.setup.choice.may_damp_noise and self.errors.keeps_its_range(self.error):
             return Trend.CYCLES
         return trend
 

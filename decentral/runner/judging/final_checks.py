@@ -21,7 +21,7 @@ from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import METRICS, WORST
 from decentral.metrics.rows import Metrics, spread_agents
 from decentral.metrics.shared_models import SharedModels
-from decentral.metrics.trend import is_untrained
+from decentral.metrics.trend import DEEP, is_untrained
 from decentral.problems.consensus import Consensus
 from decentral.runner.judging import task_faults
 from decentral.runner.judging.best import Best
@@ -74,6 +74,8 @@ def rules_for(experiment: Experiment, setup: Setup) -> list[Rule]:
     is_unchecked = setup.may_restart and setup.expected is None and setup.problem.convex
     if is_unchecked and experiment.x0 == "zero" and not experiment.has_auto_rounds:
         rules.append(Grown(1.0, after=WARM_UP))
+    if setup.may_restart and experiment.target and not experiment.has_auto_rounds:
+        rules.append(no_progress)
     if setup.restarts_if_untrained:
         rules.append(collapse)
     return rules
@@ -92,6 +94,20 @@ class Grown:
             return None
         why = f"{metric} ended {ratio:.2g} times as large as it began{DIVERGED}"
         return Ending(Reason.METRIC_GREW, end.round, why, Cause.DIVERGENCE)
+
+
+def no_progress(course: Course, end: End) -> Ending | None:
+    """The run has missed its target, and its error is far from zero and as high as in the span before.
+
+    `health` judges only complete spans, so it does not see up to half of the rounds. Nor can a burst of noise pass now.
+    """
+    errors = course.errors
+    if len(errors) < 4 or not course.has_settled or course.error <= DEEP * errors.first:
+        return None
+    if not errors.keeps_its_range(course.error, since=1):
+        return None
+    why = f"round {end.round}: {course.watched} has stopped falling, and ends at {course.error:.1e}"
+    return Ending(Reason.STALLED, end.round, why, Cause.OSCILLATION)
 
 
 def collapse(course: Course, end: End) -> Ending | None:
