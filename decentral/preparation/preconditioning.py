@@ -23,7 +23,7 @@ from decentral.experiment.own_data import has_free_intercept
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import rare_rows
 from decentral.preparation.reading import Reading
-from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates
+from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates, magnified
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates, heaviest
 from decentral.state import Array
 
@@ -90,6 +90,9 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readin
         own: The ids of this rank's agents.
         reading: It has the coordinates of the state that the run continues from. Another processor would find others.
     """
+    earlier = reading.coordinates
+    if earlier is not None and not reading.is_continued and earlier.features == data.dataset.X.shape[1]:
+        return replace(data, coordinates=earlier)  # This process has computed them from the same samples.
     if reading.is_continued and reading.coordinates is None:
         log.warning(
             "problem.precondition has no effect on this run, because version 0.15.0 began it on sparse samples: "
@@ -97,14 +100,17 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readin
         )
         return data
     rows = _rows(e, data, own, ranks)
-    coordinates: AnyCoordinates
-    if sparse.is_sparse(data.dataset.X):
-        coordinates = _sparse_coordinates(e, rows, ranks)
-    else:
-        coordinates = _coordinates(e, rows, ranks)
-    if reading.coordinates is not None and _fits(reading.coordinates, coordinates):
-        coordinates = reading.coordinates
-    return replace(data, coordinates=coordinates)
+    # Up to version 0.16.0, the coordinates lacked the directions that only the second pass finds.
+    if earlier is not None and _fits(earlier, coordinates_of(e, rows, ranks, look_twice=False)):
+        return replace(data, coordinates=earlier)
+    return replace(data, coordinates=coordinates_of(e, rows, ranks))
+
+
+def coordinates_of(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True) -> AnyCoordinates:
+    """Return the coordinates for the pooled samples, given the dense or sparse ones of each local agent. COLLECTIVE."""
+    if sparse.is_sparse(next(iter(rows.values())).X):
+        return _sparse_coordinates(e, rows, ranks, look_twice)
+    return _coordinates(e, rows, ranks, look_twice)
 
 
 def would_help(e: Experiment, data: Data, own: Array, ranks: Ranks) -> bool:
@@ -159,7 +165,7 @@ def _fits(earlier: AnyCoordinates, present: AnyCoordinates) -> bool:
     return earlier.features == present.features and earlier.directions >= present.directions
 
 
-def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> SparseCoordinates:
+def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool) -> SparseCoordinates:
     """Like `_coordinates`, for sparse samples. COLLECTIVE."""
     features = next(iter(rows.values())).X.shape[1]
     own_sums = {agent: own.sparse_sums() for agent, own in rows.items()}
@@ -175,12 +181,15 @@ def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -
     l2 = float(e.problem["l2"])
     heavy, factor = heaviest(mean[:columns], mean_square[:columns], _largest_curvature(e), l2)
     heavy = np.append(heavy, np.arange(columns, features))
-    block = _coordinates(e, {agent: own.dense_columns(heavy) for agent, own in rows.items()}, ranks)
+    block = _coordinates(e, {agent: own.dense_columns(heavy) for agent, own in rows.items()}, ranks, look_twice)
     return SparseCoordinates(features, heavy, block, factor, l2 * factor**2)
 
 
-def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> Coordinates:
-    """Return the coordinates for the pooled samples, given those of each local agent. COLLECTIVE."""
+def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True) -> Coordinates:
+    """Return the coordinates for the pooled samples, given those of each local agent. COLLECTIVE.
+
+    With `look_twice`, a second pass measures the directions in which the columns are nearly collinear.
+    """
     features = next(iter(rows.values())).X.shape[1]
     moments = {agent: own.moments() for agent, own in rows.items()}
     agents, sizes = zip(
@@ -188,12 +197,14 @@ def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> Coord
     )
     mean, size = agreement.scaling(InBatches(ranks.gather, moments, agents, features), "standard")
     assert mean is not None and size is not None
-    correlation = np.zeros(features)
-    if features - _has_intercept(e) <= MOST_ROTATED:
-        correlation = np.zeros((features, features))
-    for own in rows.values():
-        correlation += np.rint(_products(own, mean, size, correlation.ndim) / sum(sizes) / GRID) * GRID
-    correlation = ranks.sum(correlation)
+
+    def pooled_products(axes: int, basis: Array | None = None) -> Array:
+        total = np.zeros((features,) * axes)
+        for own in rows.values():
+            total += np.rint(_products(own, mean, size, axes, basis) / sum(sizes) / GRID) * GRID
+        return ranks.sum(total)
+
+    correlation = pooled_products(2 if features - _has_intercept(e) <= MOST_ROTATED else 1)
 
     center = np.zeros(features)
     penalty = np.full(features, float(e.problem["l2"]))
@@ -201,9 +212,16 @@ def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks) -> Coord
         center[:-1] = mean[:-1]
         penalty[-1] = 0.0
     hessian = _largest_curvature(e) * _second_moments(correlation, size, mean - center)
-    del correlation
     _require_finite(hessian)
-    return Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty).arrays()))
+    first = Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty).arrays()))
+    if not look_twice or not first.is_rotated or first.directions == features:
+        return first
+
+    basis = ranks.share(lambda: magnified(hessian, penalty)[0]) * np.sqrt(_largest_curvature(e))
+    deviation = np.rint(np.diag(correlation)) * size
+    offset = (mean - center) @ basis
+    measured = pooled_products(2, deviation[:, None] * basis) + np.outer(offset, offset)
+    return Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty, measured).arrays()))
 
 
 def _has_intercept(e: Experiment) -> bool:
@@ -219,8 +237,8 @@ def _require_finite(moments: Array) -> None:
         raise DataError("the squares of a feature overflow: divide its column by a large number")
 
 
-def _products(rows: Rows, mean: Array, size: Array, axes: int) -> Array:
-    """Return UᵀU for the standardized rows U, or with one axis its diagonal. It is added up in blocks of rows."""
+def _products(rows: Rows, mean: Array, size: Array, axes: int, basis: Array | None = None) -> Array:
+    """Return UᵀU for the standardized rows U, times `basis` if given, or with one axis its diagonal."""
     total = np.zeros((len(mean),) * axes)
     if axes == 1:
         for block, roots in rows.blocks():
@@ -231,12 +249,16 @@ def _products(rows: Rows, mean: Array, size: Array, axes: int) -> Array:
         group = rare_rows.group_of(rows.blocks, rows.fewest_rows)
     if group is not None:
         total += np.diag(group.squares / size**2)
+        if basis is not None:
+            total = basis.T @ total @ basis
     first = 0
     for block, roots in rows.blocks(LEAST_BLOCK):
         if group is not None:
             block = group.averaged(block, first)
             first += len(block)
         standardized = roots * (block - mean) / size
+        if basis is not None:
+            standardized = standardized @ basis
         total += standardized.T @ standardized
     return total
 

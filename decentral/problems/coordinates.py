@@ -27,7 +27,9 @@ MOST_ROTATED = 2048
 LEAST_BLOCK = 256
 """A product with a matrix of that size is slow on fewer rows."""
 FLAT = 1e-12
-"""An eigenvalue of the standardized H below this is a rounding error: the columns are collinear in its direction."""
+"""An eigenvalue of the standardized H below this drowns in rounding errors. Its direction must be measured again."""
+COLLINEAR = 1e-20
+"""If the standardized samples then vary less than this along it, the columns are collinear."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -49,13 +51,16 @@ class Coordinates:
     l2: Array
 
     @classmethod
-    def of(cls, center: Array, hessian: Array, penalty: Array) -> Coordinates:
-        """Return the coordinates for m, for the Hessian bound of the loss (p, p) or its diagonal, and the diagonal of P."""
+    def of(cls, center: Array, hessian: Array, penalty: Array, measured: Array | None = None) -> Coordinates:
+        """Return the coordinates for m, for the Hessian bound of the loss (p, p) or its diagonal, and the diagonal of P.
+
+        `measured` is that bound for the samples in the basis `magnified`. Without it, no flat direction is kept.
+        """
         if hessian.ndim == 1:
             size = np.sqrt(hessian + penalty)
             basis = np.divide(1.0, size, out=np.zeros_like(size), where=size > 0)
             return cls(center, basis, size, np.where(size > 0, penalty * basis**2, 1.0))
-        basis, inverse = _whitening(hessian, penalty)
+        basis, inverse = _whitening(hessian, penalty, measured)
         l2, rotation = np.linalg.eigh(basis.T * penalty @ basis)
         flat = len(center) - len(l2)
         basis = basis @ rotation
@@ -118,8 +123,8 @@ def _times(rows: Array, matrix: Array) -> Array:
     return rows @ matrix
 
 
-def _whitening(hessian: Array, penalty: Array) -> tuple[Array, Array]:
-    """Return W (p, r) with WᵀHW = I, where r is the rank of H, and its left inverse (r, p).
+def magnified(hessian: Array, penalty: Array) -> tuple[Array, Array, Array]:
+    """Return a basis (p, p) that whitens H except in its flat directions, its inverse, and a mask of those directions.
 
     H is the sum of `hessian` and the diagonal `penalty`. It is standardized first. Otherwise
     a column in millions would leave no correct digit in the small eigenvalues.
@@ -127,11 +132,25 @@ def _whitening(hessian: Array, penalty: Array) -> tuple[Array, Array]:
     size = np.sqrt(np.diag(hessian) + penalty)
     size[size == 0] = 1.0
     values, vectors = np.linalg.eigh((hessian + np.diag(penalty)) / np.outer(size, size))
-    is_flat = values < FLAT
-    lengths = np.sqrt(values[~is_flat])
-    whitening = vectors[:, ~is_flat] / lengths / size[:, None]
-    inverse = (vectors[:, ~is_flat] * lengths * size[:, None]).T
+    lengths = np.sqrt(values.clip(min=FLAT))
+    return vectors / lengths / size[:, None], (vectors * lengths * size[:, None]).T, values < FLAT
+
+
+def _whitening(hessian: Array, penalty: Array, measured: Array | None) -> tuple[Array, Array]:
+    """Return W (p, r) with WᵀHW = I, where r is the rank of H, and its left inverse (r, p)."""
+    basis, inverse, is_flat = magnified(hessian, penalty)
+    if measured is not None:
+        variances, axes = np.linalg.eigh(measured[np.ix_(is_flat, is_flat)])
+        turn = np.eye(len(basis))
+        turn[np.ix_(is_flat, is_flat)] = axes
+        basis, inverse, measured = basis @ turn, turn.T @ inverse, turn.T @ measured @ turn
+        is_flat[is_flat] = variances * FLAT < COLLINEAR
+    whitening, inverse = basis[:, ~is_flat], inverse[~is_flat]
+    if measured is not None:
+        remaining = measured[np.ix_(~is_flat, ~is_flat)] + whitening.T * penalty @ whitening
+        second, second_inverse, _ = magnified(remaining, np.zeros(len(remaining)))
+        whitening, inverse = whitening @ second, second_inverse @ inverse
     if is_flat.any():  # Among the weights with equal predictions, the penalty prefers those with no part along these.
-        flat = vectors[:, is_flat] / size[:, None]
+        flat = basis[:, is_flat]
         whitening -= flat @ np.linalg.lstsq(flat, whitening, rcond=None)[0]
     return whitening, inverse

@@ -14,11 +14,11 @@ from typing import Any
 import numpy as np
 
 from decentral.kernels import csr
-from decentral.problems.coordinates import Coordinates
+from decentral.problems.coordinates import MOST_ROTATED, Coordinates
 from decentral.state import Array
 
-MOST_HEAVY = 64
-"""The most heavy columns besides the intercept. Every step has to update each of them."""
+USUAL_HEAVY = 64
+"""Every step has to update each heavy column. More than these are heavy only if that at least halves the work."""
 TOLERATED = 1.5
 """Fewer columns count as heavy if that makes the light ones at most this many times as steep."""
 
@@ -116,8 +116,18 @@ def heaviest(mean: Array, mean_square: Array, curvature: float, l2: float) -> tu
     order = np.argsort(-mean_square, kind="stable")
     largest = np.append(mean_square[order], 0.0)
     common = np.append(np.cumsum(np.square(mean[order])[::-1])[::-1], 0.0)
-    steepness = (curvature * (largest + common) + l2)[: MOST_HEAVY + 1]  # of the light ones, by the count of heavy ones
-    count = max(1, int(np.argmax(steepness <= TOLERATED * steepness[-1])))
+    steepness = curvature * (largest + common) + l2  # of the light ones, by the count of heavy ones
+    most = _most_heavy(steepness, int(np.count_nonzero(mean_square)))
+    count = max(1, int(np.argmax(steepness <= TOLERATED * steepness[most])))
     if steepness[count] == 0:  # The light columns have only zeros.
         return np.sort(order[:count]), 1.0
     return np.sort(order[:count]), float(steepness[count] ** -0.5)
+
+
+def _most_heavy(steepness: Array, used_columns: int) -> int:
+    """The work grows with the count of heavy columns and the root of the steepness. The typical column stays light."""
+    counts = np.arange(USUAL_HEAVY, min(MOST_ROTATED, used_columns // 2) + 1)
+    work = counts * np.sqrt(steepness[counts])
+    if len(counts) and work.min() < work[0] / 2:
+        return int(counts[work.argmin()])
+    return min(USUAL_HEAVY, len(steepness) - 1)
