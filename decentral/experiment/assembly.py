@@ -217,10 +217,11 @@ class Data(Struct, eq=False):
     def problem(self, experiment: Experiment, own: Array, every: int = 1, in_file: bool = False) -> Problem:
         """Build the local losses of the agents `own`, on one in `every` of their samples. See `data.partition`."""
         dataset = replace(self.dataset, y=_targets(self.dataset, experiment))
-        dtype = experiment.dtype
-        if self.coordinates is not None:
-            dtype = "float64"  # Rounding must wait until the columns are centered.
-        X, y, ptr = data.partition(dataset, self.owner, own, every, dtype, in_file)
+        if self.coordinates is None:
+            X, y, ptr = data.partition(dataset, self.owner, own, every, experiment.dtype, in_file)
+        else:  # Rounding must wait until the columns are centered.
+            X, y, ptr = _unread_partition(dataset, self.owner, own, every, in_file)
+            X = _in_coordinates(X, ptr, self.coordinates, experiment.dtype, in_file)
         for array in sparse.arrays(dataset.X):
             scratch.release_pages(array)
         found = problems.OwnData(own, experiment.seed, experiment.dtype, X, y, ptr, len(dataset.classes))
@@ -229,8 +230,7 @@ class Data(Struct, eq=False):
         if self.coordinates is None:
             found = replace(found, has_free_intercept=own_data.has_free_intercept(experiment))
         else:
-            X = _in_coordinates(X, ptr, self.coordinates, experiment.dtype, in_file)
-            found = replace(found, X=X, l2_by_feature=self.coordinates.l2)
+            found = replace(found, l2_by_feature=self.coordinates.l2)
         problem = problems.build(experiment.problem, found)
         problem.public = self.public(experiment)
         return problem
@@ -298,6 +298,17 @@ class Data(Struct, eq=False):
         ).content  # fmt: skip
 
 
+def _unread_partition(
+    dataset: data.Dataset, owner: Array, own: Array, every: int, in_file: bool
+) -> tuple[Any, Array, Array]:
+    """Return `data.partition` in float64, without a copy of many dense samples."""
+    if sparse.is_sparse(dataset.X):
+        return data.partition(dataset, owner, own, every, "float64", in_file)
+    rows, ptr = rows_of_agents(owner, own, every)
+    X = lazy.taken(lazy.in_blocks(dataset.X), rows)
+    return lazy.applied(X, lambda block: data.numbers(block, dataset.unit, "float64")), dataset.y[rows], ptr
+
+
 def _in_coordinates(X: Array, ptr: Array, coordinates: AnyCoordinates, dtype: str, in_file: bool) -> Array:
     """Return the samples in these coordinates. Each block has rows of one agent, so its bits do not depend on the others."""
     if sparse.is_sparse(X):
@@ -319,7 +330,8 @@ def _in_coordinates(X: Array, ptr: Array, coordinates: AnyCoordinates, dtype: st
     for start, stop in itertools.pairwise(ptr):
         for first in range(start, stop, height):
             block = slice(first, min(first + height, stop))
-            changed[block] = coordinates.samples(X[block])
+            (rows,) = lazy.blocks(lazy.taken(X, block), least_rows=height)
+            changed[block] = coordinates.samples(rows)
     return changed
 
 
