@@ -100,7 +100,8 @@ def with_history(state: Any, history: History) -> Any:
     if getattr(state, "extrapolation", None) is history:
         return state
     values = {field.name: getattr(state, field.name) for field in fields(state)}
-    return _class_with_history(type(state))(**values, extrapolation=history)
+    kind: type = type(state)
+    return _class_with_history(kind)(**values, extrapolation=history)
 
 
 def empty_history(state: Any) -> History:
