@@ -19,9 +19,11 @@ from decentral.data import agreement, typed_columns
 from decentral.errors import EstimatorError, RunWarning, counted
 from decentral.experiment.graphs import topologies
 from decentral.linear_model import callers, communicators, copies, frames, messages, pooling, samples, solver
+from decentral.linear_model.objective import Objective
 from decentral.linear_model.pooling import Share, on_each
+from decentral.linear_model.rows import Rows
 from decentral.linear_model.scikit_learn import BaseEstimator, ConvergenceWarning, NotFittedError
-from decentral.linear_model.solver import Rows, Solution
+from decentral.linear_model.solver import Solution
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 
@@ -30,8 +32,7 @@ AGENTS = 4
 COMPRESSOR = "quantize:8"
 FEWEST_ROWS = 3
 TOLERANCE = 1e-7
-WIDE_TOLERANCE = 1e-4
-"""The factor on `tol` if the columns outnumber the rows. Only the penalty then determines some coefficients."""
+NEWTON = "newton"
 MAX_ROUNDS = 10_000
 MAY_DIFFER = ("ranks", "random_state", "solver", "n_jobs", "verbose", "copy_X")
 """The parameters in which the ranks need not agree."""
@@ -42,12 +43,10 @@ class Fit:
     """A call of `fit` on one rank.
 
     Attributes:
-        warnings: What the call has logged so far.
         shortfall: Why the result has not converged, or "".
     """
 
     ranks: Ranks
-    warnings: list[str]
     shortfall: str = ""
 
 
@@ -110,7 +109,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             )
             on_each(ranks, self._check_parameters)
             callers.require_same_choices(ranks)
-            fit = Fit(ranks, logged)
+            fit = Fit(ranks)
             yield fit
             texts = ranks.share(lambda: messages.relevant(logged))
         for text in texts:
@@ -169,39 +168,40 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""
         ranks = fit.ranks
         rows = rows.without_zero_weights(keep_labels=not self.fit_intercept and problem != "least-squares")
-        rows = copies.part_of_common_table(rows, ranks) or rows
+        fewest_rows = int(self.fewest_rows) if ranks.size > 1 else 1
+        if part := copies.part_of_common_table(rows, ranks):
+            rows, fewest_rows = part, 1  # Every rank knows these rows.
         count = sum(ranks.all_gather(rows.count))
         total_weight: float = count
         if rows.weights is not None:
             total_weight = pooling.total(rows.weights, ranks)
         data: dict[str, Any] = {"regression": problem == "least-squares", "intercept": bool(self.fit_intercept)}
+        data["fewest_rows"] = fewest_rows
         deviations: Array | float = 1.0
         if self.standardize:
             rows, deviations = _scaled(rows, ranks)
-        keys = {
+        keys: dict[str, Any] = {
             "data": data,
             "problem": {"name": problem, "l2": penalty / total_weight, "precondition": True},
-            "algorithm": on_each(ranks, self._algorithm_table),
-            "graph": self._graph_table(len(rows.y), ranks),
-            "seed": ranks.share(self._seed),
-            "max_rounds": int(self.max_iter or MAX_ROUNDS),
         }
-        tolerance = float(self.tol)
-        if rows.X.shape[1] >= count:
-            tolerance *= WIDE_TOLERANCE
-        solution = solver.solve(rows, keys, tolerance, ranks)
+        objective = Objective(rows, keys, total_weight, ranks)
+        criterion = solver.Criterion(objective, float(self.tol), int(self.max_iter or MAX_ROUNDS))
+        if self.algorithm in (NEWTON, {"name": NEWTON}):
+            outputs = 1
+            if problem == "softmax":
+                outputs += max(ranks.all_gather(int(rows.y.max())))
+            solution = solver.by_newton(criterion, outputs)
+        else:
+            keys["algorithm"] = on_each(ranks, self._algorithm_table)
+            keys["graph"] = self._graph_table(len(rows.y), ranks)
+            keys["extrapolate"] = "auto"
+            keys["seed"] = ranks.share(self._seed)
+            solution = solver.by_gossip(criterion, rows, keys, is_wide=rows.X.shape[1] >= count)
         solution = replace(solution, coef=solution.coef / deviations)
 
         self._set_attributes(share, solution.rounds)
-        if solution.gradient_norm > self.tol:
-            fit.shortfall = (
-                f"after {solution.rounds} rounds: the gradient norm is {solution.gradient_norm:.1e}, and "
-                f"tol = {self.tol:g}. Increase max_iter or tol"
-            )
-        elif finding := ranks.share(lambda: messages.coefficient_error(fit.warnings)):
-            fit.shortfall = (
-                f"after {solution.rounds} rounds: {finding}. Strengthen the penalty, or lower tol and increase max_iter"
-            )
+        if solution.shortfall:
+            fit.shortfall = f"after {solution.rounds} rounds: {solution.shortfall}"
         return solution
 
     def _set_attributes(self, share: Share, rounds: int) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from decentral.errors import EstimatorError, listed
-from decentral.linear_model.solver import Rows
+from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 

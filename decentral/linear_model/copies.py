@@ -10,7 +10,7 @@ import numpy as np
 from decentral import logs
 from decentral.data import sparse
 from decentral.errors import EstimatorError, counted, listed
-from decentral.linear_model.solver import Rows
+from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 

@@ -13,8 +13,8 @@ from decentral.linear_model import pooling, samples
 from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, Fit, LinearEstimator
 from decentral.linear_model.classes import weighted_classes
 from decentral.linear_model.pooling import Share
+from decentral.linear_model.rows import Rows
 from decentral.linear_model.scikit_learn import ClassifierMixin
-from decentral.linear_model.solver import Rows
 from decentral.state import Array
 
 SOLVERS = ("lbfgs", "newton-cg", "newton-cholesky", "sag", "saga")
@@ -38,9 +38,10 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         class_weight: A dictionary with a factor on the loss of each class, or "balanced" for factors that give all
             classes the same total weight on the rows of all ranks. They multiply `sample_weight`.
         tol: The gradient norm of the mean loss at which the fit stops. It is measured in preconditioned coordinates,
-            so it does not depend on the units of the columns. If these outnumber the rows, the fit goes on to `tol` / 10,000.
-        max_iter: The largest number of rounds; None stands for the default. A fit that ends before it reaches `tol` gives a
-            `ConvergenceWarning`.
+            so it does not depend on the units of the columns. The fit goes on until the estimated relative error of `coef_` is
+            also below the larger of 0.05 % and 5,000 `tol`. If the columns outnumber the rows, gossip goes on to `tol` / 10,000.
+        max_iter: The largest number of rounds or Newton steps; None stands for the default. A fit that has not converged
+            gives a `ConvergenceWarning`.
         random_state: The seed of the minibatches and of the compressor, which rank 0 gives. None stands for 0.
         solver: It has no effect. "liblinear" is refused, because its optimum is another.
         n_jobs: It has no effect.
@@ -53,7 +54,8 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
             agents in a single process.
         algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is
-            SAGA unless the table names another.
+            SAGA unless the table names another. "newton" takes Newton-CG steps with an all-reduce for each pass over
+            the rows. `graph`, `compressor` and `random_state` then have no effect.
         compressor: The compressor of the messages.
         ranks: An mpi4py communicator whose ranks fit the model. By default, all ranks that the launcher started.
             A pickled or copied model lacks it, and needs `set_params(ranks=…)` before a new fit.
@@ -64,7 +66,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             A text or category column of a frame has a feature for each of its values.
         coef_names_: The name of each feature, such as "age" or "ward=east".
         intercept_: The intercept of each row of `coef_`.
-        n_iter_: The number of rounds, in an array of shape (1,).
+        n_iter_: The number of rounds or Newton steps, in an array of shape (1,).
         n_features_in_: The number of columns of X.
         feature_names_in_: Their names, if X was a frame.
 

@@ -8,29 +8,23 @@ from contextlib import contextmanager
 
 from decentral.errors import AutoRoundsError, DecentralError, EstimatorError, FolderError, Notice, Topic
 
-IRRELEVANT = (Topic.SPEED, Topic.RESTART, Topic.FOLDER, Topic.LABEL_CODINGS, Topic.SAME_DATA)
-"""These do not bear on the fitted model. `fit` itself agrees on the classes, and looks for copies of a table."""
+IRRELEVANT = (Topic.SPEED, Topic.RESTART, Topic.FOLDER, Topic.LABEL_CODINGS, Topic.SAME_DATA, Topic.COEFFICIENT_ERROR)
+"""These do not bear on the fitted model. `fit` itself agrees on the classes, looks for copies of a table, and checks its error."""
 REMEDIES = {Topic.IGNORED_AUTO: "Give a value in the table `algorithm`"}
 """They replace advice on configuration keys."""
 
 
 def relevant(warnings: Iterable[str]) -> list[str]:
-    """Return the warnings that bear on the fitted model, except `coefficient_error`. One without a topic always does."""
+    """Return the warnings that bear on the fitted model. One without a topic always does."""
     texts = []
     for warning in warnings:
         if not isinstance(warning, Notice):
             texts.append(str(warning))
         elif warning.topic in REMEDIES:
             texts.append(f"{warning.finding}. {REMEDIES[warning.topic]}")
-        elif warning.topic not in (*IRRELEVANT, Topic.COEFFICIENT_ERROR):
+        elif warning.topic not in IRRELEVANT:
             texts.append(str(warning))
     return list(dict.fromkeys(texts))
-
-
-def coefficient_error(warnings: Iterable[str]) -> str:
-    """Return the finding that the coefficients may be wrong in spite of a small gradient, or ""."""
-    notices = (warning for warning in warnings if isinstance(warning, Notice))
-    return next((notice.finding for notice in notices if notice.topic is Topic.COEFFICIENT_ERROR), "")
 
 
 @contextmanager

@@ -11,8 +11,8 @@ import numpy as np
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
 from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.rows import Rows
 from decentral.linear_model.scikit_learn import RegressorMixin
-from decentral.linear_model.solver import Rows
 from decentral.state import Array
 
 SOLVERS = ("auto", "cholesky", "lsqr", "sag", "saga", "sparse_cg", "svd")
@@ -88,8 +88,8 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
             size = math.sqrt(pooling.total(weights * np.square(targets - mean), ranks) / total_weight) or 1.0
             rows = Rows(given.X, (targets - mean) / size, given.weights)
             solution = self._solve(fit, share, rows, "least-squares", float(self.alpha))
-            self.coef_ = size * solution.coef
-            self.intercept_ = mean + size * solution.intercept
+            self.coef_ = size * solution.coef[0]
+            self.intercept_ = mean + size * float(solution.intercept[0])
         return self
 
     def _check_parameters(self) -> None:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import numpy as np
 
 from decentral import logs, problems
-from decentral.data import sparse
+from decentral.data import scratch, sparse
 from decentral.experiment import Experiment
 from decentral.experiment.graphs import topologies
 from decentral.experiment.own_data import has_free_intercept
@@ -73,9 +73,10 @@ def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
     """The cache of the last set-up if it had the same setting and `variant` of its losses, else a new one.
 
     Nothing is shared under MPI, where all ranks would have to agree, nor with users' code, which may have changed.
+    The rows of an estimator have no digest, and must not outlive its fit.
     """
     global _last
-    if ranks.comm is not None:
+    if ranks.comm is not None or not scratch.may_use_files():
         return Cache()
     if "prox" in e.problem or not e.kind.is_reusable:
         return Cache()

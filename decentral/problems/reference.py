@@ -225,7 +225,7 @@ def newton_steps(value: Value, hessian_at: HessianAt, x: Array, tolerance: float
         level = min(0.1, (norm / first) ** 0.5) * norm
         if norm > tolerance:
             level = max(level, tolerance / 2)
-        step, used = _conjugate_gradients(hessian_at(x), g, level, MAX_PRODUCTS)
+        step, used = conjugate_gradients(hessian_at(x), g, level, MAX_PRODUCTS)
         products += used
         slope, t = float(g @ step), 1.0
         while True:
@@ -243,7 +243,7 @@ def newton_steps(value: Value, hessian_at: HessianAt, x: Array, tolerance: float
         yield Iterate(x, f, norm, products)
 
 
-def _conjugate_gradients(times: Callable[[Array], Array], b: Array, level: float, most: int) -> tuple[Array, int]:
+def conjugate_gradients(times: Callable[[Array], Array], b: Array, level: float, most: int) -> tuple[Array, int]:
     """Solve H s = b to a residual norm of `level`, in at most `most` products with H. Return s and their number."""
     s, residual, direction, square = np.zeros_like(b), b.copy(), b.copy(), b @ b
     for used in range(1, most + 1):

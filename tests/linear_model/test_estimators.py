@@ -109,7 +109,7 @@ def test_max_iter_and_tol_count_rounds():
         ({}, FRAME.assign(ward=FRAME.ward.where(FRAME.index != 5)), '"ward" of X contains NaN'),
         ({"algorithm": "d-psgd"}, FRAME, "choose a method that converges"),
         ({}, FRAME.assign(age=1e200 * FRAME.age), "overflow"),
-        ({}, FRAME.assign(day=pd.Timestamp(0)), '"day" of X has times'),
+        ({}, FRAME.assign(day=pd.Timestamp(0)), 'column "day": .* is a date or a time'),
         ({}, FRAME.assign(name=[f"p{i}" for i in FRAME.index]), r"X.drop\(columns"),
     ],
 )

@@ -5,6 +5,7 @@ import pytest
 from scipy import sparse
 from sklearn import linear_model as peer
 from sklearn.base import clone
+from sklearn.datasets import load_digits
 from sklearn.model_selection import GridSearchCV, KFold
 
 from decentral.errors import RunWarning
@@ -29,9 +30,11 @@ def own_rows(key, comm):
     return np.argsort(key, kind="stable")[ends[comm.rank] : ends[comm.rank + 1]]
 
 
+@pytest.mark.parametrize("algorithm", ["lt-admm-cc", "newton"])
 @pytest.mark.parametrize("seed", range(6))
-def test_drawn_tables_sorted_by_label(world, seed):
+def test_drawn_tables_sorted_by_label(world, seed, algorithm):
     ours, theirs, frame, y = drawn_case(seed)
+    ours.set_params(algorithm=algorithm)
     rows = own_rows(y, world)
     ours.fit(frame.iloc[rows], y[rows])
     assert len(set(world.allgather(ours.coef_.tobytes()))) == 1
@@ -45,21 +48,33 @@ def test_ranks_may_lack_values_and_order_their_columns_differently(world):
     assert_same_model(LogisticRegression().fit(own, LABELS[rows]), theirs, FRAME)
 
 
-def test_sparse_samples(world):
+@pytest.mark.parametrize("algorithm", ["lt-admm-cc", "newton"])
+def test_sparse_samples(world, algorithm):
     X = sparse.random(300, 600, density=0.05, format="csr", random_state=0)
     y = X @ np.arange(600)
     rows = own_rows(y, world)
     right = peer.Ridge(solver="svd").fit(X.toarray(), y).predict(X)
-    np.testing.assert_allclose(Ridge().fit(X[rows], y[rows]).predict(X), right, atol=1e-4 * y.std())
+    np.testing.assert_allclose(Ridge(algorithm=algorithm).fit(X[rows], y[rows]).predict(X), right, atol=1e-4 * y.std())
 
 
-def test_balanced_classes_count_the_rows_of_all_ranks(world):
+@pytest.mark.parametrize("algorithm", ["lt-admm-cc", "newton"])
+def test_balanced_classes_count_the_rows_of_all_ranks(world, algorithm):
     rows = own_rows(LABELS, world)
     weights = 1.0 + np.arange(len(LABELS)) % 3
     weights[world.bcast(rows)] = 0  # No row of rank 0 counts.
     keys = {"class_weight": "balanced", "random_state": world.rank}
     theirs = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12, **keys).fit(encoded(FRAME), LABELS, weights)
-    assert_same_model(LogisticRegression(**keys).fit(FRAME.iloc[rows], LABELS[rows], weights[rows]), theirs, FRAME)
+    ours = LogisticRegression(algorithm=algorithm, **keys)
+    assert_same_model(ours.fit(FRAME.iloc[rows], LABELS[rows], weights[rows]), theirs, FRAME)
+
+
+def test_ranks_go_on_together_until_the_coefficients_are_accurate(world):
+    X, y = load_digits(n_class=2, return_X_y=True)
+    X, y = X[:80, 16:40], y[:80]
+    right = peer.LogisticRegression(C=300, solver="newton-cholesky", tol=1e-15, max_iter=200).fit(X, y).coef_
+    own = slice(world.rank, None, world.size)
+    model = LogisticRegression(C=300).fit(X[own], y[own])
+    assert np.linalg.norm(model.coef_ - right) < 1e-3 * np.linalg.norm(right)
 
 
 def test_groups_of_ranks_fit_their_own_models(world):

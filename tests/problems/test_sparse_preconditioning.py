@@ -124,7 +124,7 @@ def test_a_fit_with_more_columns_than_rows_is_right_or_warns(monkeypatch):
     monkeypatch.setattr("decentral.preparation.preconditioning.MOST_ROTATED", 50)
     features = np.random.default_rng(1).normal(size=(20, 200))
     y = SCORE[:20]
-    with pytest.warns(ConvergenceWarning, match="may be up to"):
+    with pytest.warns(ConvergenceWarning, match="the coefficients are about"):
         Ridge(1e-9, max_iter=1000).fit(features, y)
     assert np.allclose(Ridge(10.0).fit(features, y).coef_, peer.Ridge(10.0).fit(features, y).coef_, atol=1e-6)
     right = peer.LogisticRegression(C=0.1, tol=1e-12, solver="newton-cholesky").fit(features, y > 0)

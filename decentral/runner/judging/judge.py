@@ -13,6 +13,7 @@ All ranks reach the same ending. Only rank 0 has the whole trace, so only it app
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 from decentral import logs
@@ -23,9 +24,10 @@ from decentral.runner.judging import final_checks, findings, health, hindsight, 
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
-from decentral.runner.judging.target_checks import OF_WORST, TargetChecks
+from decentral.runner.judging.target_checks import OF_MEAN, OF_WORST, TargetChecks
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.running.output import Output
+from decentral.state import Array
 from decentral.storage import final
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause
@@ -37,6 +39,9 @@ FUTILE_RESTARTS = 2
 """With rounds = "auto", a run ends after so many restarts in a row that stall without halving the least error."""
 STALLS = (Reason.STALLED, Reason.ERROR_REGREW)
 
+Refinement = Callable[[Array, float], float | None]
+"""Gets a mean model that meets the target, and its squared gradient norm. Returns a lower target, or None. COLLECTIVE."""
+
 
 class Judge:
     """The judge of one attempt on one rank. All methods but `forecast` are COLLECTIVE.
@@ -45,13 +50,14 @@ class Judge:
         has_warned: Whether this or an earlier attempt has warned that the run takes far longer than expected.
     """
 
-    def __init__(self, experiment: Experiment, output: Output, has_warned: bool):
+    def __init__(self, experiment: Experiment, output: Output, has_warned: bool, refinement: Refinement | None = None):
         self.experiment = experiment
         self.output = output
         self.has_warned = has_warned
+        self.refinement = refinement
         self.course = Course(experiment, output.setup, output.metrics, output.start)
         self.stopping = Stopping(experiment.target, output.metrics.maximized, output.metrics.objective)
-        self.checks = TargetChecks(self.course, output.row_rounds, output.start)
+        self.checks = TargetChecks(self.course, output.row_rounds, output.start, may_end_late=refinement is not None)
         self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
         self._progress_rules = self._choose_progress_rules()
         self._final_rules = final_checks.rules_for(experiment, output.setup)
@@ -78,6 +84,8 @@ class Judge:
             if self.stopping.lacking(row):
                 row |= self._worst_at_target(index, row)
             if self.stopping.is_reached(row):
+                self._refine_target(index, row)
+            if self.stopping.is_reached(row):
                 self._follow_best(row)
                 return Ending(Reason.TARGET_REACHED, int(row["round"]))
             self.checks.note_miss(row)
@@ -88,6 +96,16 @@ class Judge:
             if is_at_limit or (ending and self.leaves_models(ending)):
                 row |= self.stopping.worst(row, self.output.metrics.models_of(index))
         return ending or self._follow_best(row)
+
+    def _refine_target(self, index: int, row: Row) -> None:
+        """Let an estimator lower the target that a row has met."""
+        if self.refinement is None:
+            return
+        hood = self.output.setup.hood
+        mean = hood.sum(self.output.metrics.models_of(index).sum(axis=0)) / hood.graph.n_agents
+        level = self.refinement(mean, row[OF_MEAN])
+        if level is not None:
+            self.checks.lower_target(level)
 
     def _worst_at_target(self, index: int, row: Row) -> Row:
         """Return the metrics of the worst agent that a row lacks, or nothing if they miss the target."""

@@ -7,6 +7,8 @@ halfway to the round in which the target is expected, and are of one of two kind
                 and only the others cost a pass over the data.
     plain       For any other target, a check is evaluated as a row, and the next one is again halfway.
 
+The fit of an estimator may end a few rounds late. Its checks are plain, and go all the way to the expected round.
+
 No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
 """
 
@@ -18,7 +20,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.run_length import RowRounds
+from decentral.algorithms.run_length import LATE_SPACING, RowRounds
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import WORST
 from decentral.runner.judging.course import Course
@@ -70,14 +72,17 @@ class TargetChecks:
             the agents. If that meets the target, it is the metric of the worst agent.
     """
 
-    def __init__(self, course: Course, row_rounds: RowRounds, start: Checkpoint | None):
+    def __init__(self, course: Course, row_rounds: RowRounds, start: Checkpoint | None, may_end_late: bool = False):
         self.course = course
         self.row_rounds = row_rounds
         self.target = course.experiment.target
         self.objective = course.metrics.objective
         self.hood = self.objective.hood
         self.worst: dict[int, float] = {}
+        self.may_end_late = may_end_late
         self.approach = Approach()
+        if may_end_late:
+            self.approach.next_check = row_rounds.after(0)
         stored_bound = None
         if start is not None and start.approach:
             self.approach = Approach(**start.approach)
@@ -85,9 +90,8 @@ class TargetChecks:
 
         self._bound: GradientBound | None = None
         has_plain_mean = course.metrics.shared.travel is Travel.SUM
-        if row_rounds.thins_out and (
-            list(self.target) == [OF_WORST] or (list(self.target) == [OF_MEAN] and has_plain_mean)
-        ):
+        is_on_gradient = list(self.target) == [OF_WORST] or (list(self.target) == [OF_MEAN] and has_plain_mean)
+        if row_rounds.thins_out and is_on_gradient and not may_end_late:
             setup = course.setup
             self._bound = GradientBound(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound)
 
@@ -111,6 +115,13 @@ class TargetChecks:
         """Before the second row, the models are too far from the optimum for the bound."""
         return self._bound is not None and k >= self.row_rounds.after(0)
 
+    def lower_target(self, level: float) -> None:
+        """Go on to a lower squared gradient norm. All rules of the attempt read the same table of targets."""
+        ratio = self.target[OF_MEAN] / level
+        self.target[OF_MEAN] = level
+        self.approach.largest_factor *= ratio
+        self.approach.least_factor *= ratio
+
     def note_miss(self, row: Row) -> None:
         """Take a row or a plain check that has missed the target, and set the next check."""
         k = int(row["round"])
@@ -127,7 +138,9 @@ class TargetChecks:
         if k == 0:
             return
         wait = approach.rounds_left(k) / 2
-        if not self._is_screened(k):
+        if self.may_end_late:
+            wait = 2 * wait + LATE_SPACING * k + 1
+        elif not self._is_screened(k):
             wait = max(wait, LEAST_SPACING * k)
         approach.next_check = k + max(1, int(min(wait, self.row_rounds.after(k) - k + 1)))
 

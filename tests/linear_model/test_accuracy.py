@@ -1,0 +1,85 @@
+"""A fit ends at the right coefficients, or at `max_iter` with a warning, with gossip and with Newton's method."""
+
+import numpy as np
+import pytest
+from scipy import sparse
+from sklearn import linear_model as peer
+from sklearn.datasets import load_digits
+from sklearn.exceptions import ConvergenceWarning
+
+from decentral.linear_model import LogisticRegression, Ridge
+
+both_algorithms = pytest.mark.parametrize("algorithm", ["lt-admm-cc", "newton"])
+
+
+def exact_ridge(X, y, alpha=1.0):
+    """Solve by least squares on scaled columns, which does not square the condition number."""
+    system = np.vstack([X - X.mean(axis=0), np.sqrt(alpha) * np.eye(X.shape[1])])
+    sizes = np.linalg.norm(system, axis=0)
+    return np.linalg.lstsq(system / sizes, np.append(y - y.mean(), np.zeros(X.shape[1])), rcond=None)[0] / sizes
+
+
+def error_of(coef, right):
+    return np.linalg.norm(coef - right) / np.linalg.norm(right)
+
+
+@both_algorithms
+@pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
+@pytest.mark.parametrize("span", [1e8, 1e10])
+def test_start_and_end_times_keep_their_difference(algorithm, stored, span):
+    rng = np.random.default_rng(0)
+    start = 1.6e9 + rng.uniform(0, span, 600).round()
+    duration = rng.integers(10, 100, 600)
+    X = np.column_stack([start, start + duration])
+    y = 0.05 * duration + 0.1 * rng.normal(size=600)
+    assert error_of(Ridge(algorithm=algorithm).fit(stored(X), y).coef_, exact_ridge(X, y)) < 1e-3
+
+
+@both_algorithms
+@pytest.mark.parametrize(("large", "unit"), [(65, 1e7), (150, 1e3)])
+def test_many_large_columns_of_a_sparse_table(algorithm, large, unit, monkeypatch):
+    monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
+    rng = np.random.default_rng(0)
+    amounts = rng.normal(size=(800, large)) * (rng.random((800, large)) < 0.2)
+    levels = np.eye(300)[rng.integers(300, size=800)]
+    y = amounts @ rng.normal(size=large) / 4 + levels @ rng.normal(size=300)
+    X = np.hstack([unit * amounts, levels])
+    model = Ridge(algorithm=algorithm).fit(sparse.csr_array(X), y)
+    assert error_of(model.coef_, exact_ridge(X, y)) < 1e-3
+
+
+def repeated_wide_table(unit):
+    rng = np.random.default_rng(1)
+    X = unit * sparse.random_array((40, 300), density=0.1, rng=rng, format="csr")
+    X = X[np.tile(np.arange(40), 10)]
+    return X, X @ rng.normal(size=300)
+
+
+@both_algorithms
+def test_repeated_rows_do_not_hide_that_a_table_is_wide(algorithm, monkeypatch):
+    monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
+    X, y = repeated_wide_table(unit=8)
+    model = Ridge(algorithm=algorithm, tol=1e-5).fit(X, y)
+    assert error_of(model.coef_, exact_ridge(X.toarray(), y)) < 0.05  # what this tol promises
+
+
+def test_inaccurate_coefficients_are_reported_at_max_iter(monkeypatch):
+    monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
+    X, y = repeated_wide_table(unit=100)
+    with pytest.warns(ConvergenceWarning, match="after 1500 rounds: the coefficients are about .*Increase max_iter"):
+        Ridge(tol=1e-5, max_iter=1500).fit(X, y)
+
+
+@both_algorithms
+def test_a_weak_penalty_takes_the_fit_beyond_tol(algorithm):
+    X, y = load_digits(n_class=2, return_X_y=True)
+    X, y = X[:80, 16:40], y[:80]
+    right = peer.LogisticRegression(C=300, solver="newton-cholesky", tol=1e-15, max_iter=200).fit(X, y)
+    assert error_of(LogisticRegression(C=300, algorithm=algorithm).fit(X, y).coef_, right.coef_) < 1e-3
+
+
+@both_algorithms
+def test_coefficients_that_are_zero_give_no_warning(algorithm):
+    X = np.tile([[0.0, 0], [0, 1], [1, 0], [1, 1]], (10, 1))
+    model = LogisticRegression(algorithm=algorithm).fit(X, np.tile([0, 1, 1, 0], 10))
+    assert np.abs(model.coef_).max() < 1e-9
