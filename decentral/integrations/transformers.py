@@ -122,7 +122,10 @@ class PeersMixin(_Base):
 
     def _clip_grad_norm(self, model: Any) -> Any:
         self._share_overflow()
-        return super()._clip_grad_norm(model)
+        if (peers := self._open_peers) is None:
+            return super()._clip_grad_norm(model)
+        self.accelerator.unscale_gradients()
+        return peers.clip_grad_norm_(model.parameters(), self.args.max_grad_norm, wait=False)
 
     def _get_grad_norm(self, model: Any, grad_norm: Any = None) -> Any:
         if grad_norm is None:  # there is no clipping

@@ -223,7 +223,7 @@ def test_a_subclass_saves_the_mean_model_which_is_computed_once_a_step(jobs):
         torch.testing.assert_close(result["exported"][0], mean_at(results, 2))
         torch.testing.assert_close(result["exported"][1], result["end"])
         assert result["end"][0] == 7  # as set in on_evaluate
-        assert result["means"] == 3  # in steps 2 and 4, and at the end
+        assert result["means"] == 2  # in steps 2 and 4. After the training, the model is the mean.
 
 
 def test_sigterm_on_one_rank_leaves_a_complete_checkpoint(jobs):

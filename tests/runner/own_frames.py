@@ -108,7 +108,7 @@ def all_ranks_get_the_error():
         'agent 1 lacks "zip"': {"X": frame.drop(columns="zip")},
         '"zip" has numbers': {"X": frame.assign(zip=1)},
         "y has shape": {"y": y[1:]},
-        "cannot be read": {"y": [[0], [0, 1]]},
+        "y is nested": {"y": [[0], [0, 1]]},
         "at least one row": {"X": frame[:0], "y": y[:0]},
         "no labels": {"y": None},
     }

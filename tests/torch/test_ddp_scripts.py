@@ -170,7 +170,9 @@ OTHER_CLIPPING = {
     "clip_grad_value_": nn.utils.clip_grad_value_,
     "norm_type=inf": lambda parameters, limit: clip_grad_norm_(parameters, limit, math.inf),
     "clip_grads_with_norm_": lambda parameters, limit: nn.utils.clip_grads_with_norm_(
-        parameters, limit, nn.utils.get_total_norm([p.grad for p in parameters], math.inf)
+        parameters,
+        limit,
+        nn.utils.get_total_norm([p.grad for p in parameters], math.inf).norm(),  # as Accelerate
     ),
 }
 

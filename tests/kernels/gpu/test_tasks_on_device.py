@@ -171,11 +171,11 @@ def test_the_function_of_a_task_finds_the_gpu_selected_and_seeded(gpu, monkeypat
 
     def make():
         seen.append((now.cuda.current, list(now.seeds)))
-        task = jobs.noisy()
+        task = jobs.plain()
         task.model.to(f"cuda:{now.cuda.current}")
         return task
 
-    keys = {"graph": "path:2", "rounds": 1, "device": "cuda:1"}
+    keys = {"job": "plain", "graph": "path:2", "rounds": 1, "device": "cuda:1"}
     with monkeypatch.context() as patch:
         patch.setattr("decentral.networks.task_loading.own_function", lambda *_: make)
         for is_stored in (False, True):

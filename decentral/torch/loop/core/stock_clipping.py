@@ -28,10 +28,10 @@ FIRST_STEPS = 100
 not end a long training."""
 CHECK_EVERY = 31
 """Later, every so many steps are checked for a warning. A check makes the host wait for a GPU."""
-OF_THIS_RANK = "_is_of_this_rank"
-"""This attribute marks a result of `get_total_norm`."""
 
 _trainings: list[weakref.ref[Training]] = []  # in the order of `join`, which is the same on all ranks
+_step_of_own_norm: weakref.WeakKeyDictionary[Training, int] = weakref.WeakKeyDictionary()
+"""The last step in which the script has called `get_total_norm`, which sees only this rank's gradient."""
 
 
 def watch(training: Training) -> None:
@@ -130,9 +130,10 @@ def _clip_grad_value(original: Any, parameters: Parameters, clip_value: float, f
 
 
 def _get_total_norm(original: Any, *args: Any, **kwargs: Any) -> Tensor:
-    norm = original(*args, **kwargs)
-    setattr(norm, OF_THIS_RANK, True)
-    return norm
+    for reference in list(_trainings):
+        if (training := reference()) is not None:
+            _step_of_own_norm[training] = training.steps
+    return original(*args, **kwargs)
 
 
 def _clip_grads_with_norm(
@@ -140,7 +141,7 @@ def _clip_grads_with_norm(
 ) -> None:
     listed = _listed(parameters)
     training = _training_of(listed)
-    if training is not None and hasattr(total_norm, OF_THIS_RANK):
+    if training is not None and _step_of_own_norm.get(training) == training.steps:
         _refuse_if_clipped(training, "clip_grads_with_norm_", lambda: _exceeds(total_norm, max_norm))
     original(listed, max_norm, total_norm, foreach)
 
@@ -157,7 +158,8 @@ def _refuse_if_clipped(training: Training, call: str, is_clipped: Callable[[], b
         return
     message = (
         f"{call} clips each rank's own gradient under join, which suppresses rare labels. Clip by the 2-norm, as in "
-        "clip_grad_norm_(model.parameters(), 1.0), or keep DistributedDataParallel and call decentral.torch.compress"
+        "torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0), or keep DistributedDataParallel and call "
+        "decentral.torch.compress"
     )
     if is_early:
         raise ConfigError(message)
