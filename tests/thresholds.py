@@ -21,12 +21,12 @@ THRESHOLDS = [
     ("cli.rank_costs", "SMALL_MEAN", 0),
     ("compressors.base", "PIECE", 16),
     ("compressors.eden", "PIECE", 256),  # a multiple of the compressor's block
-    ("data.columns", "CHUNK", 16),
     ("data.lazy", "BLOCK", 50),
     ("data.lazy", "SMALL", 0),
     ("data.libsvm", "CHUNK", 100),
     ("data.sparse", "MAX_DENSE_CELLS", 0),
     ("data.synthetic", "AT_ONCE", 50),
+    ("data.text_columns", "CHUNK", 16),
     ("estimators.steps", "ENTRIES_PER_CALL", 0),
     ("estimators.svrg", "MAX_WASTED_ENTRIES", 0),
     ("graph.effective", "DENSE", 500),  # not lowered, because the other path is a random estimate

@@ -156,7 +156,7 @@ def test_ranks_share_the_cores_of_a_shell_but_not_its_connection(monkeypatch: py
 
 def test_ranks_of_a_study_do_not_end_each_other(chosen) -> None:
     assert chosen("study a.toml", NO_PMIX).startswith("srun --kill-on-bad-exit=0 --wait=0 --mpi=none -n 4 ")
-    assert "--resume" not in chosen("study a.toml", SLURM_RESTART_COUNT="1")
+    assert chosen("study a.toml", SLURM_RESTART_COUNT="1").endswith("study a.toml --resume")
 
 
 def test_a_script_gets_the_wrapper_and_is_requeued_as_it_is(chosen) -> None:

@@ -57,6 +57,7 @@ def train(disk, keys, end, allow_missing, killed):
     optimizer = torch.optim.AdamW(model.parameters(), 0.01)
     others = optimizer, torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99), Loader(disk)
     with decentral.torch.join(model, optimizer, **keys) as peers, ExitStack() as stack:
+        stack.callback(peers.close, average=False)
         try:
             first = peers.resume(disk, *others, allow_missing=allow_missing)
         except ConfigError as error:
@@ -76,7 +77,6 @@ def train(disk, keys, end, allow_missing, killed):
         if disk in killed:
             stack.enter_context(mock.patch.object(storage, "write", side_effect=ConfigError("killed")))
         peers.save(disk, *others, done=end)
-        peers.close(average=False)
     return seen | {"end": model.bias.tolist(), "saved_batches": others[2].state["batches"]}
 
 
