@@ -24,13 +24,13 @@ def add_arguments(parser: ArgumentParser) -> None:
     add = parser.add_argument
     text = "target, e.g. grad_norm_sq_worst=1e-10 or gap=1e-6,consensus=1e-8; repeat for several tables (default: that of the runs)"
     add("--to", action="append", metavar="METRIC=LEVEL", help=text)
-    text = "rounds (default), seconds (default on a network), measured, modelled, gradients, bytes, best, "
+    text = "rounds (default), seconds (default on a network), measured, modelled, gradients, bytes, ideal_bits, best, "
     add("--sort", help=text + "study (default of --latex), or a metric with --at")
     add_format = parser.add_mutually_exclusive_group().add_argument
     add_format("--csv", action="store_true", help="print CSV, one row per run")
     add_format("--json", action="store_true", help="print JSON, one entry per run")
     add_format("--latex", action="store_true", help="print the table as LaTeX")
-    text = "columns of the table, e.g. rounds,bytes,best, or recorded metrics with --at"
+    text = "columns of the table, e.g. rounds,bytes,ideal_bits,best, or recorded metrics with --at"
     add("--columns", metavar="A,B,...", help=text + "; with --latex also quartiles")
     text = "with --latex: layout of the methods (default: columns if the graph, problem, data or network varies)"
     add("--methods-as", choices=["rows", "columns"], help=text)
@@ -51,12 +51,12 @@ def add_shared_arguments(parser: ArgumentParser) -> None:
     """Add the arguments that select runs and a budget, and price their exchanges in arbitrary units."""
     add = parser.add_argument
     add("folders", nargs="+", help="run folders, folders that contain runs, or glob patterns")
-    text = (
-        "compare at a budget: end, or rounds, epochs, seconds, or gradients, bytes or bits per agent, e.g. rounds=500"
-    )
+    text = "compare at a budget: end, or rounds, epochs, seconds, or gradients, bytes, ideal_bits or bits per agent, e.g. rounds=500"
     add("--at", action=_Once, metavar="BUDGET", help=text + " (default without a target: end)")
     text = "recorded metrics to compare at the budget, e.g. test_error,loss (default: those that fit)"
     add("--metrics", action=_Once, metavar="A,B,...", help=text)
+    text = "count traffic in bytes, ideal_bits (as papers do) or bits (with headers); default: the bits that another option "
+    add("--traffic", choices=["bytes", "ideal_bits", "bits"], metavar="UNIT", help=text + "names, or bytes")
     add("--t-c", type=float, help="time of exchanging one vector, in arbitrary units")
     add("--t-server", type=float, help="time of the hub-server exchange of a federated cohort, in arbitrary units")
 
@@ -106,6 +106,7 @@ def _print_csv(comparisons: list[Comparison]) -> None:
 
 
 def compare(options: Namespace) -> None:
+    from decentral.report.reading.runs import BITS
     from decentral.report.reading.targets import parse_target
     from decentral.report.tables.compare import print_comparison
     from decentral.report.tables.comparison import compared
@@ -122,7 +123,8 @@ def compare(options: Namespace) -> None:
         sort = "study"
     runs = timed_runs(options)
     targets = [parse_target(text) for text in options.to or []] or [{}]
-    comparisons = [compared(runs, to, options.at, metrics, sort) for to in targets]
+    traffic = options.traffic or next((name for name in columns if name in BITS), None)
+    comparisons = [compared(runs, to, options.at, metrics, sort, traffic) for to in targets]
     if (options.csv or options.json) and any(run.run_record.cost.network for run in runs):
         print('The seconds on the network are under "modelled". Those under "seconds" are measured.', file=sys.stderr)
     if options.json:

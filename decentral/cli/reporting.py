@@ -19,12 +19,14 @@ def add_arguments(parser: ArgumentParser) -> None:
     add = parser.add_argument
     add("--out", type=Path, help="output folder (default: the run's folder, or a new one next to the runs)")
     add("--to", metavar="METRIC=LEVEL", help="target, e.g. grad_norm_sq_worst=1e-10 (default: that of the runs)")
-    text = "draw this figure instead of the usual ones, e.g. test_error:bits or loss:epochs; repeat it for several"
+    text = (
+        "draw this figure instead of the usual ones, e.g. test_error:ideal_bits or loss:epochs; repeat it for several"
+    )
     add("--figure", action="append", metavar="METRIC:COST", help=text)
     add("--xscale", choices=["linear", "log"], help="scale of the curves' cost (default: what suits the curves)")
     add("--yscale", choices=["linear", "log"], help="scale of the curves' metric (default: what suits the curves)")
     add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
-    text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions"
+    text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions and a paragraph on the set-up"
     add("--width", help=text)
     add("--name", help="with --width: prefix of the LaTeX labels (default: the names of the folder and the study)")
     add("--no-titles", action="store_true", help="omit the titles of the figures")
@@ -77,6 +79,7 @@ def report(options: Namespace) -> None:
             xscale=options.xscale,
             yscale=options.yscale,
             name=options.name,
+            traffic=options.traffic,
             progress=progress,
         )
     files = listed_files(page.parent)

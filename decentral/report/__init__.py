@@ -15,7 +15,7 @@ from decentral.report.drawing.heat_maps import heat_map
 from decentral.report.drawing.own_axes import draw
 from decentral.report.folder import PAGE, safe_name, write_report
 from decentral.report.reading.groups import Group, groups
-from decentral.report.reading.runs import COSTS, Run, Source, networks_of, read_runs
+from decentral.report.reading.runs import BITS, COSTS, Run, Source, networks_of, read_runs
 from decentral.report.reading.targets import common_target, parse_target
 from decentral.report.tables.compare import Row, show, summary, table
 from decentral.report.tables.comparison import priced
@@ -52,6 +52,7 @@ def report(
     xscale: str | None = None,
     yscale: str | None = None,
     name: str | None = None,
+    traffic: str | None = None,
     network: str | None = None,
     t_g: float | None = None,
     progress: Callable[[str], None] | None = None,
@@ -68,14 +69,16 @@ def report(
         titles: Whether the figures have titles.
         forecasts: Whether the figure "rounds" shows the expected rates.
         width: "column", "page" or a number of points, for a paper. The figures then have this width and are also written
-            as PDF. Their notes, and the tables, go into LaTeX files.
+            as PDF. Their notes, the tables and a paragraph on the set-up go into LaTeX files.
         at: A budget in place of the target, such as "rounds=500". Without a target it is "end".
         metrics: The metrics of the table at that budget. By default they are those of `figure`.
-        figure: The figures to draw in place of the usual ones, each as METRIC:COST, such as "test_error:bits".
+        figure: The figures to draw in place of the usual ones, each as METRIC:COST, such as "test_error:ideal_bits".
         xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
         yscale: The scale of their metric.
         name: With `width`, the prefix of the LaTeX labels and of the included files, which tells several reports in one
             paper apart. By default it is made of the names of the folder and the study.
+        traffic: How all tables and figures count traffic: "bytes", "ideal_bits" (as papers do) or "bits" (with headers).
+            By default it is in bytes, unless `figure` or `at` names bits.
         progress: A function such as `print`. It is called before each step with a text such as "figure 3 of 17: rounds".
 
     Returns:
@@ -104,7 +107,8 @@ def report(
     runs = priced(runs, network, t_g)
     chosen, scales = [Plot.parse(text, networks_of(runs)) for text in figure], Scales(xscale, yscale)
     folder = Path(out_dir) if out_dir is not None else default_folder(runs)
-    comparison = compared_for_figures(runs, to, at, [plot.metric for plot in chosen], metrics)
+    traffic = traffic or next((plot.cost for plot in chosen if plot.cost in BITS), None)
+    comparison = compared_for_figures(runs, to, at, [plot.metric for plot in chosen], metrics, traffic)
     plots.require_rounds(runs)
     if progress:
         progress(f"drawing the figures of {counted(len(runs), 'run')}")

@@ -15,7 +15,8 @@ from decentral.report import page_data
 from decentral.report.drawing.figures import COLORS, MARK, looks_of
 from decentral.report.drawing.plots import left_out
 from decentral.report.note import Kind
-from decentral.report.reading.groups import Group, listed, method_titles, problem_text, quoted, value_in_words
+from decentral.report.paragraph import paragraph
+from decentral.report.reading.groups import Group, listed, method_titles, quoted, range_in_words, value_in_words
 from decentral.report.reading.runs import COSTS, Run, find_runs, flat, maximized, networks_of
 from decentral.report.reading.targets import looser
 from decentral.report.reading.unrecorded import lacks_curve
@@ -26,7 +27,7 @@ from decentral.report.tables.differences import tuned_values
 from decentral.report.tables.graph_verdict import graph_verdict
 from decentral.report.tables.rows import without_costs
 from decentral.report.tables.verdict import opening, scope, summary
-from decentral.report.wording import aim_in_words
+from decentral.report.wording import aim_in_words, how_counted
 
 TITLE = 60  # characters that fit one line
 SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume
@@ -61,6 +62,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         for name, caption, png in images
         if not (several and name in (*COSTS, "consensus"))  # large, and the interactive plot replaces them
     ]
+    columns = [column for column in comparison.columns if column.priority < Priority.IF_NAMED]
     here = Path(__file__).parent
     page: str = environment.get_template(
         "report.html"
@@ -69,6 +71,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         title=_title(runs),
         said=said,
         of_graphs=graph_verdict(comparison),
+        setup=paragraph(comparison),
         scope=scope(runs),
         notes=below_table,
         differences=comparison.differences,
@@ -84,7 +87,8 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         order=comparison.best_first(),
         footnotes=footnotes,
         left_out=left_out(comparison),
-        columns=comparison.columns,
+        columns=columns,
+        counting=how_counted(column.key for column in columns),
         phone=Priority.PHONE,
         tuned=tuned_values(rows),
         times=_times(runs),
@@ -143,35 +147,11 @@ def _title(runs: Sequence[Run]) -> str:
 
 
 def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
-    """What was compared, on what, by which machine, in one paragraph."""
+    """What was compared, and by which machine."""
     text = f"{errors.counted(len(runs), 'run')}: {', '.join(map(quoted, names))}."
-    problems = _distinct(_problem(run) for run in runs)
-    if problems:
-        text += f" The problem{'s are' if problems[1:] else ' is'} {_distinct_text(problems)}."
-    if sizes := sorted({size for run in runs if (size := run.run_record.graph.agents)}):
-        graphs = _distinct(run.graph_name for run in runs)
-        agents = f"{sizes[0]} to {sizes[-1]}" if len(sizes) > 1 else sizes[0]
-        text += f" {'They are' if problems[1:] else 'It is'} shared by {agents} agents"
-        if graphs:
-            text += f" on the graph {graphs[0]}" if len(graphs) == 1 else f" on {len(graphs)} graphs"
-        text += f" (split: {how})" if (how := _distinct_text(run.run_record.data.split for run in runs)) else ""
-        text += "."
     where = _distinct_text(_executor(run) for run in runs)
     versions = _distinct_text(_versions(run) for run in runs) or "decentral"
     return text + f" The runs were executed {where} with {versions}."
-
-
-def _problem(run: Run) -> str:
-    """The loss, its size and its data; "" where they are not known."""
-    record = run.run_record
-    text = problem_text(run) or record.problem.name
-    if text and record.problem.d:
-        text += f" with {_text(record.problem.d)} unknowns"
-    if text and (data := _data([run])):
-        text += f" on {data}"
-        if record.data.rows:
-            text += f" ({_text(record.data.rows)} samples)"
-    return text
 
 
 def _data(runs: Sequence[Run]) -> str:
@@ -209,21 +189,23 @@ def _facts(runs: Sequence[Run]) -> list[tuple[str, str]]:
 
 
 def _method(group: Group) -> dict[str, Any]:
-    run = group.middle
-    parameters = flat(run.run_record.parameters)
-    cost = {
-        "gradients per agent": run.run_record.cost.gradients_per_round,
-        "exchanges": run.run_record.cost.exchanges_per_round,
-        "bytes per arc": run.run_record.cost.bytes_per_arc_per_round,
+    """Return a line of the table of parameters. What differs between the seeds is given as a range."""
+    keys = dict.fromkeys(key for run in group.runs for key in flat(run.run_record.parameters))
+    costs = [run.run_record.cost for run in group.runs]
+    per_round = {
+        "gradients per agent": [cost.gradients_per_round for cost in costs],
+        "exchanges": [cost.exchanges_per_round for cost in costs],
+        "bytes per arc": [cost.bytes_per_arc_per_round for cost in costs],
     }
+    ranges = {key: sorted(value for value in values if value is not None) for key, values in per_round.items()}
     return {
         "name": group.label,
         "where": group.where,
-        "run": str(run.folder),
+        "run": str(group.middle.folder),
         "status": "; ".join(dict.fromkeys("refused" if run.refused else run.status for run in group.runs)),
-        "rounds": f"{run.rounds:,}",
-        "parameters": [(key, _text(value)) for key, value in parameters.items()],
-        "cost": [(key, number(float(value))) for key, value in cost.items() if value is not None],
+        "rounds": range_in_words(run.rounds for run in group.runs),
+        "parameters": [(key, range_in_words(group.used(f"algorithm.{key}")) or "default") for key in keys],
+        "cost": [(key, " to ".join(_distinct(map(number, (own[0], own[-1]))))) for key, own in ranges.items() if own],
     }
 
 

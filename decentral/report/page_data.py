@@ -49,11 +49,14 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
     target = {name: level for name, level in to.items() if level is not None}
     levels = {name: to.get(name) for name in (metric, *metrics)}  # The page begins with the first.
     varied = cost_plots.numbers(rows)
+    axes = [axis for axis in COSTS if axis != "bits" or axis == rows[0].traffic]
+    names = AXES | {"modelled": cost_in_words("modelled", networks_of(group.middle for group in groups))}
     content = {
         "target": {
             name: level if level and level > 0 else None for name, level in levels.items()
         },  # on a logarithmic axis
-        "axes": AXES | {"modelled": cost_in_words("modelled", networks_of(group.middle for group in groups))},
+        "axes": {axis: names[axis] for axis in axes},
+        "traffic": rows[0].traffic,
         "metrics": {name: LETTERS.get(name, name) for name in metrics},
         "expected": EXPECTED,
         "notes": {name: " ".join(note.line for note in notes_on_curves(groups, name)) for name in metrics},
@@ -79,10 +82,12 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
                     if value is not None
                 ],
                 "numbers": {name: values[k] for name, values in varied.items()},
-                "cost": row.spread,
+                "cost": {axis: row.spread[axis] for axis in axes},
                 "expected": row.group.expected,
-                **_curves(row.group, metrics, metric, points),
-                "points": {name: _points(row.group, name, points) for name in metrics if is_scattered(row.group, name)},
+                **_curves(row.group, axes, metrics, metric, points),
+                "points": {
+                    name: _points(row.group, axes, name, points) for name in metrics if is_scattered(row.group, name)
+                },
                 "arrivals": {name: at[1] for name in metrics if (at := arrival(row.group, "rounds", name, target))},
             }
             for k, row in enumerate(rows)
@@ -91,7 +96,7 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
     return json.dumps(content, ensure_ascii=False, separators=(",", ":"), allow_nan=False).replace("<", "\\u003c")
 
 
-def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> dict[str, Any]:
+def _curves(group: Group, axes: Sequence[str], metrics: Sequence[str], metric: str, points: int) -> dict[str, Any]:
     """Rounds, x and y of a group at no more than `points` recorded rounds."""
     run = group.middle
     found = {name: np.log10(group.quartiles(name)) for name in metrics if not is_scattered(group, name)}
@@ -106,7 +111,7 @@ def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> d
             kept = np.union1d(kept, own[thin(values[1, own], points)])
     rounds = run.trace["round"]
     x: dict[str, Any] = {}
-    for axis in COSTS:
+    for axis in axes:
         values = group.along(axis)
         each = values[-1] / rounds[-1] if run.rows and rounds[-1] else 0.0
         x[axis] = float(f"{each:.6g}") if np.allclose(values, each * rounds, rtol=1e-6) else _short(values[kept])
@@ -118,12 +123,12 @@ def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> d
     }
 
 
-def _points(group: Group, metric: str, points: int) -> dict[str, Any]:
+def _points(group: Group, axes: Sequence[str], metric: str, points: int) -> dict[str, Any]:
     """The costs "x" and the values "y" of at most about `points` of the `recorded_points`."""
     _, values = recorded_points(group, "rounds", metric)
     kept = thin(values, points)
     kept = kept[values[kept] > 0]  # The axis is logarithmic.
-    costs = {axis: _short(recorded_points(group, axis, metric)[0][kept]) for axis in COSTS}
+    costs = {axis: _short(recorded_points(group, axis, metric)[0][kept]) for axis in axes}
     return {"x": costs, "y": _short(values[kept])}
 
 

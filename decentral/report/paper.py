@@ -17,11 +17,12 @@ from decentral.report.drawing.figures import MARK, Picture, blank, legend, style
 from decentral.report.drawing.own_axes import OF_COSTS, cost_panels
 from decentral.report.escaping import for_latex
 from decentral.report.folder import safe_name
-from decentral.report.reading.runs import LISTED, Run
+from decentral.report.paragraph import paragraph
+from decentral.report.reading.runs import COST_WORDS, LISTED, Run
 from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.latex import WIDTHS, latex_table, points_of, tuned_latex
 from decentral.report.tables.rows import Row
-from decentral.report.wording import aim_in_words, metric_as_subject
+from decentral.report.wording import HOW_COUNTED, aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -58,18 +59,17 @@ def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot],
 
 
 def _of_costs(rows: Sequence[Row], comparison: Comparison, inches: float) -> Iterator[Picture]:
-    """Yield the bytes to reach the target against each setting that varies."""
+    """Yield the traffic to reach the target against each setting that varies."""
     started = cost_plots.drawable(rows)
     for name, setting in OF_COSTS.items():
         with suppress(ConfigError):  # the runs do not have this figure
-            caption = (
-                f"Bytes sent per agent {aim_in_words(comparison)}, against {setting}. {cost_plots.caption(started)}"
-            )
-            yield Picture(name, _cost_figure(name, started, comparison.to, inches), caption)
+            caption = f"{COST_WORDS[comparison.traffic].capitalize()} {aim_in_words(comparison)}, against {setting}. "
+            caption += f"{cost_plots.caption(started)} {HOW_COUNTED[comparison.traffic]}"
+            yield Picture(name, _cost_figure(name, started, comparison.traffic, comparison.to, inches), caption)
 
 
-def _cost_figure(name: str, rows: Sequence[Row], to: Mapping[str, float], inches: float) -> Figure:
-    panels = cost_panels(name, rows, "bytes_per_agent", to)
+def _cost_figure(name: str, rows: Sequence[Row], traffic: str, to: Mapping[str, float], inches: float) -> Figure:
+    panels = cost_panels(name, rows, traffic, to)
     if len(panels) > 4:
         raise ConfigError(f'the figure "{name}" has too many panels')
     columns = min(len(panels), max(int(inches / 3), 1))
@@ -107,7 +107,7 @@ def in_paper(report: str, name: str) -> str:
 
 
 def latex_files(comparison: Comparison, drawn: Sequence[Picture], width: str | float, report: str) -> dict[str, str]:
-    """Return a complete float with its caption for each figure and table, by the name of its file."""
+    """Return a complete float with its caption for each figure and table, and the paragraph on the set-up, by file."""
     star = "*" if points_of(width) > 1.5 * WIDTHS["column"] else ""
 
     def float_of(kind: str, name: str, caption: str, content: str) -> str:
@@ -122,8 +122,11 @@ def latex_files(comparison: Comparison, drawn: Sequence[Picture], width: str | f
         columns = ["quartiles"]
     table = latex_table(comparison, columns, width=width)
     files = {"table.tex": float_of("table", "costs", _table_caption(comparison), table)}
+    files["setup.tex"] = "\n".join([HEADER, for_latex(paragraph(comparison)), ""])
     if tuned := tuned_latex(comparison.rows, width):
-        files["tuned.tex"] = float_of("table", "tuned", "The values chosen for each setting.", tuned)
+        files["tuned.tex"] = float_of(
+            "table", "tuned", "The values chosen for each setting. A range is over the seeds.", tuned
+        )
     for picture in drawn:
         image = rf"\centering\includegraphics{{{in_paper(report, picture.name)}}}"
         files[f"{picture.name}.tex"] = float_of("figure", picture.name, picture.caption, image)

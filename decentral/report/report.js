@@ -4,12 +4,12 @@ const data = JSON.parse(document.getElementById("data").textContent);
 const find = id => document.getElementById(id);
 const units = ["", "k", "M", "G", "T"];
 
-/** Format a number, with a unit for bytes. */
+/** Format a number, with a unit for bytes and bits. */
 function text(value, axis = "") {
   if (value == null) return "–";
-  if (axis.startsWith("bytes")) {
+  if (axis.startsWith("bytes") || axis.endsWith("bits")) {
     const power = Math.min(4, Math.max(0, Math.floor(Math.log10(Math.max(value, 1)) / 3)));
-    return `${+(value / 1000 ** power).toPrecision(3)} ${units[power]}B`;
+    return `${+(value / 1000 ** power).toPrecision(3)} ${units[power]}${axis.endsWith("bits") ? "bit" : "B"}`;
   }
   return value >= 1e4 ? value.toLocaleString("en", {maximumFractionDigits: 0}) : value && value < 1e-3 ? value.toExponential(1) : `${+value.toPrecision(3)}`;
 }
@@ -242,8 +242,8 @@ function start() {
   fill(find("cost"), Object.entries(data.axes));
   fill(find("only"), [["", "all"], ...[...new Set(data.groups.flatMap(group => group.set))].map(set => [set, set])]);
   find("metric").value = Object.keys(data.target).find(metric => metric in data.metrics) ?? Object.keys(data.metrics)[0];
-  find("axis").value = find("cost").value = "bytes_per_agent";
-  const ends = data.groups.filter(group => group.where === find("where").value).map(group => group.cost.bytes_per_agent[1]).filter(Boolean);
+  find("axis").value = find("cost").value = data.traffic;
+  const ends = data.groups.filter(group => group.where === find("where").value).map(group => group.cost[data.traffic][1]).filter(Boolean);
   find("log").checked = Math.max(...ends) > 12 * Math.min(...ends);
   const varies = data.properties.length && data.groups.some(group => group.cost.rounds[1] != null);
   find("varied").hidden = !varies;

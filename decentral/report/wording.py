@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from decentral.report.escaping import DIGITS, SUPERSCRIPTS
@@ -25,6 +25,18 @@ METRIC_WORDS = {
 }
 OF_AGENTS = {"_agents": "mean {} of the agents", "_worst": "{} of the worst agent"}
 """The suffixes of the metrics of the agents' own models."""
+
+HOW_COUNTED = {
+    "bytes_per_agent": "Bytes include padding and a 16-byte header for each message to each neighbor.",
+    "bits": "Bits with headers include padding and 16 bytes for each message to each neighbor.",
+    "ideal_bits": "Bits without headers count each message to each neighbor, with 32 bits for a scale and no padding.",
+}
+HOW_COUNTED["bytes_per_arc"] = HOW_COUNTED["bytes_per_agent"]
+
+
+def how_counted(costs: Iterable[str]) -> list[str]:
+    """Return a sentence for each way in which these costs count traffic."""
+    return list(dict.fromkeys(HOW_COUNTED[cost] for cost in costs if cost in HOW_COUNTED))
 
 
 def metric_in_words(metric: str) -> str:

@@ -75,6 +75,7 @@ class StudyTable(Struct, frozen=True):
     methods : keys for the runs of one method, by its name; they override `vary` and `cases`
     samples_per_round : if not 0, each run gets the batch that makes so many samples per round with its local steps
     tuned_for, tuned_keys : written by `tune`: its goal, and the keys that it chose for each method
+    tuned_trials, tuned_seeds : written by `tune`: the trials of each method in each setting, and the seeds that they may use
     """
 
     name: str = ""
@@ -85,6 +86,8 @@ class StudyTable(Struct, frozen=True):
     samples_per_round: int = 0
     tuned_for: str = ""
     tuned_keys: dict[str, list[str]] = field(default_factory=dict)
+    tuned_trials: int = 0
+    tuned_seeds: list[int] = field(default_factory=list)
     methods: dict[str, dict[str, Any]] = field(default_factory=dict)
 
 
@@ -199,7 +202,7 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     _check_labels([run.experiment for run in runs.values()])
     _check_methods(study, [run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
-    tuning = StoredTuning(study.tuned_for, study.tuned_keys)
+    tuning = StoredTuning(study.tuned_for, study.tuned_keys, study.tuned_trials, study.tuned_seeds)
     adds_seeds = "seed" in overridden or ("study.seeds" in overridden and isinstance(study.seeds, list))
     folder = first.folder.parent / first.name
     return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)

@@ -31,7 +31,17 @@ from decentral.storage.folder import write_text
 from decentral.study import stored_work
 from decentral.study.complete_runs import CompleteRuns
 from decentral.study.grid import MOST_RUNS, TUNED_KEYS, tuned_case
-from decentral.study.trials import DIVERGED, VALIDATION_RUNS, Prices, Trial, Tuning, is_running, ran, trials_folder
+from decentral.study.trials import (
+    DIVERGED,
+    OTHER_SEEDS,
+    VALIDATION_RUNS,
+    Prices,
+    Trial,
+    Tuning,
+    is_running,
+    ran,
+    trials_folder,
+)
 from decentral.study.workers import take_turn, worker
 
 log = logs.Logger(__name__)
@@ -348,7 +358,15 @@ def study_table(tunings: Sequence[Tuning]) -> dict[str, Any]:
         method = tuning.base.algorithm["name"]
         keys[method] = list(dict.fromkeys([*keys.get(method, []), *tuning.values]))
     name = f"{tunings[0].given.name}{TUNED}-{_suffix(tunings)}"
-    return {"name": name, "tuned_for": tunings[0].goal, "tuned_keys": keys}
+    first = tunings[0]
+    seeds = [first.base.seed + offset for offset in (0, *OTHER_SEEDS)]
+    return {
+        "name": name,
+        "tuned_for": first.goal,
+        "tuned_keys": keys,
+        "tuned_trials": first.trials,
+        "tuned_seeds": seeds,
+    }
 
 
 def _suffix(tunings: Sequence[Tuning]) -> str:

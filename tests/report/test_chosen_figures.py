@@ -122,7 +122,7 @@ def test_two_reports_fit_into_a_paper_and_have_its_words(command, study):
         names += re.findall(r"\\(?:label|includegraphics)\{(.*?)\}", figure + table)
         assert Path(out, f"{names[-3]}.pdf").read_bytes() == Path(out, "gap-bits.pdf").read_bytes()
     assert len(set(names)) == 6
-    assert r"\caption{Optimality gap against bits sent per agent. Lines are medians of 4 seeds" in figure
+    assert r"\caption{Optimality gap against bits sent per agent with headers. Lines are medians of 4 seeds" in figure
     assert r"\caption{Optimality gap after 2 epochs.}" in table and "quartiles in parentheses" in table
 
 
@@ -194,16 +194,18 @@ def test_bad_mathematics_is_refused(seeds, label, message):
         panel_of("rounds", labelled(seeds[0], label))
 
 
-@pytest.mark.parametrize("height", [0.6, 1.0, 3.0])
 @pytest.mark.parametrize(
-    ("metric", "level"), [("gap", 1e-6), ("gap", 1e3), ("test_error", 0.001), ("test_error", 0.99)]
+    ("metric", "level", "name"),
+    [("gap", 1e-6, "$10^{-6}$"), ("gap", 2.5e7, r"$2.5\times10^{7}$"), ("test_error", 0.001, "0.001")],
 )
-def test_the_words_of_the_target_lie_inside_the_panel(seeds, height, metric, level):
-    panel = Figure((3, height)).add_subplot()
-    draw("rounds", seeds, panel, to={metric: level})
-    panel.figure.draw_without_rendering()
-    words = panel.texts[0].get_window_extent()
-    assert panel.bbox.y0 <= words.y0 < words.y1 <= panel.bbox.y1
+def test_the_target_is_named_below_the_panels_where_no_line_crosses_it(study, metric, level, name):
+    figure = plots.convergence(groups(study), "ideal_bits", metric, to={metric: level}, width=3.17)
+    figure.draw_without_rendering()
+    words = figure.legends[0].get_texts()[-1]
+    assert words.get_text() == f"target {name}"
+    for panel in figure.axes:
+        assert not panel.texts and not words.get_window_extent().overlaps(panel.get_tightbbox())
+        assert panel.get_ylim()[0] <= level <= panel.get_ylim()[1] and panel.lines[-1].get_ydata()[0] == level
 
 
 def test_a_graph_that_lost_its_first_agent_shows_the_others(write_run, tmp_path):

@@ -106,9 +106,9 @@ def test_a_key_that_the_form_does_not_use_is_not_shown(tmp_path):
 
 
 @pytest.mark.parametrize("how", [("--to", "grad_norm_sq_worst=1e3"), ("--at", "rounds=1")])
-def test_every_format_has_the_values(ran, command, tmp_path, how):
+def test_every_format_has_the_values(ran, command, how):
     runs = [ran("lead", momentum=0.5), ran("cedas")]
-    compare = ("compare", tmp_path, *how)
+    compare = ("compare", runs[1].folder, runs[0].folder, *how)  # Within a folder, the second of their start decides.
     assert re.search(r"settings that differ.*momentum.*LEAD\* +0\.5 +given", command(*compare).out, re.S)
     assert re.search(r"LEAD\S* & 0\.5 & given", command(*compare, "--latex").out)
     assert "<th>LEAD*</th><td>0.5</td><td>given</td>" in page_of(compared(runs, TO), [])

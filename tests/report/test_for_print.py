@@ -124,7 +124,7 @@ def test_outcomes_are_drawn_with_a_target_only_if_there_is_one():
     for runs, to, lines in ((first, None, 1), ([first, second], None, 2), ((first, str(second.folder)), TO, 3)):
         panel = Figure().add_subplot()
         draw("rounds", runs, panel, to=to)
-        assert len(panel.lines) == lines and len(panel.texts) == bool(to)
+        assert len(panel.lines) == lines and panel.lines[-1].get_label().startswith("target") == bool(to)
         assert np.array_equal(panel.lines[0].get_ydata(), first.trace["grad_norm_sq"])
     assert len(table([first, second])) == 2
     with pytest.raises(ConfigError, match="got dict as a run"):
@@ -161,7 +161,7 @@ def test_labels_show_no_code(made, one, other, expected):
 def test_the_problem_is_described_without_code(made):
     run = made("LEAD", 'problem = { name = "torch", params.hidden = [32] }')
     run.record["problem"]["description"] = "torch module, params = {'hidden': [32]}"
-    assert "is torch module, hidden=32 with" in html.page_of(compared([run], TO), [])
+    assert "is torch module (hidden=32, 123 parameters)" in html.page_of(compared([run], TO), [])
 
 
 def test_a_schedule_for_one_method_is_shown(made):

@@ -69,7 +69,7 @@ def test_levels_may_be_zero_or_negative(scored):
     assert [row.median("rounds") for row in rows] == [1, None]
     assert "≥ $0$" in aim(rows, to)
     panel = convergence(report.groups(runs), metric="test_f1", to=to).axes[0]
-    assert panel.get_yscale() == "linear" and panel.texts[0].get_text() == "target 0"
+    assert panel.get_yscale() == "linear" and panel.lines[-1].get_label() == "target 0"
 
 
 def test_the_page_follows_the_direction(scored):

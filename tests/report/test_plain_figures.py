@@ -44,7 +44,7 @@ def texts_of(figure):
 
 @pytest.mark.parametrize("width", [None, "column"])
 def test_the_notes_are_in_the_caption_and_not_in_the_figure(width, monkeypatch):
-    monkeypatch.setattr(plots, "AXES", ["rounds"])
+    monkeypatch.setattr(plots, "usual_costs", lambda traffic: ["rounds"])
     monkeypatch.setattr(plots, "PANELS", 2)
     comparison = compared([made(method, graph) for method in "AB" for graph in ("ring", "star", "path")])
     if width:

@@ -146,8 +146,8 @@ def test_invalid_arguments_get_an_error_message(nine):
     runs = read_runs(nine)
     with pytest.raises(ConfigError, match=r'unknown metric "grad_norm".*did you mean "grad_norm_sq"'):
         table(runs, {"grad_norm": 1.0})
-    with pytest.raises(ConfigError, match=r'unknown sort "bite".*did you mean "bytes"'):
-        table(runs, sort="bite")
+    with pytest.raises(ConfigError, match=r'unknown sort "byte".*did you mean "bytes"'):
+        table(runs, sort="byte")
     with pytest.raises(ConfigError, match="no run to compare"):
         table([])
 

@@ -345,7 +345,7 @@ def test_the_page_tells_of_each_problem_by_itself(study: list[Run]) -> None:
         "graph": study[0].record["graph"] | {"agents": 4},
     }
     text = page_of(compared([replace(study[0], record=other), *study[1:]], {"gap": 1e-3}), [])
-    assert "The problems are logistic with 7 unknowns; " in text and "shared by 4 to 6 agents on 2 graphs" in text
+    assert "The problem is logistic (7 parameters) or " in text and "(4 to 6 agents, " in text
 
 
 def test_files_of_figures_may_leave_their_titles_to_a_caption(
@@ -431,7 +431,7 @@ def test_a_curve_says_how_many_seeds_reached_the_target(write_run, tmp_path: Pat
         config = write_run(tmp_path / str(seed), rounds=rounds) / "config.toml"
         config.write_text(f'seed = {seed}\n[algorithm]\nname = "lead"\n')
     overview = pictures(read_runs(tmp_path), {"grad_norm_sq": 1e-10})[0].figure
-    assert [text.get_text() for text in overview.legends[0].get_texts()] == ["LEAD (2/3)"]
+    assert [text.get_text() for text in overview.legends[0].get_texts()] == ["LEAD (2/3)", "target $10^{-10}$"]
 
 
 @pytest.mark.parametrize(

@@ -69,8 +69,8 @@ def test_the_page_says_what_was_compared_and_how_to_go_on(reported):
     text = re.sub(r"\s+", " ", path.read_text())
     for part in (
         "<title>9 methods on a9a over ring:8</title>",
-        "logistic regression with l2 weight 0.1 with 123 unknowns on a9a (32,561 samples)",
-        "8 agents on the graph ring:8 (split: sorted by label)",
+        "logistic regression with l2 weight 0.1 (123 parameters). The data set is a9a (32,561 training samples)",
+        "sorted by label (3,670 to 4,470 per agent). The graph is ring:8 (8 agents, 8 edges, spectral gap 0.2)",
         "by 8 MPI ranks on node01 with decentral 0.1.0, python 3.11.9",
         "not reached in 1,500 rounds: best ",
         "<b>compressor.bits</b> 8",

@@ -60,6 +60,7 @@ def compared_for_figures(
     at: str | None,
     drawn: Sequence[str] = (),
     metrics: Sequence[str] = (),
+    traffic: str | None = None,
 ) -> Comparison:
     """Return the comparison behind figures of the metrics `drawn`. At a budget, they are its default `metrics`."""
     check_labels(runs)
@@ -67,7 +68,7 @@ def compared_for_figures(
         runs = with_accuracy(runs)
     if not metrics and not to and (at is not None or not shared_target(runs)):
         metrics = drawn
-    comparison = compared(runs, to, at, metrics)
+    comparison = compared(runs, to, at, metrics, traffic=traffic)
     check_recorded(runs, drawn)
     for metric in drawn:
         if not any(finite(run, metric).size for run in runs):

@@ -27,7 +27,8 @@ from decentral.report.drawing.figures import (
     words_above,
 )
 from decentral.report.escaping import for_matplotlib
-from decentral.report.reading.groups import SETTING, Group, medians, settings_text, value_in_words
+from decentral.report.reading.groups import SETTING, Group, gap_in_words, medians, settings_text, value_in_words
+from decentral.report.reading.runs import BITS
 from decentral.report.reading.targets import relation
 from decentral.report.tables.rows import Row
 from decentral.storage.run_record import GraphFacts, RunRecord
@@ -111,7 +112,7 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
         The figure, or None if no row reached the target, only the method varies, or the setting has more than `MOST` values.
     """
     subject = _x_component(rows)
-    if subject is None or any(all(row.median(cost) is None for row in rows) for cost in ("bytes_per_agent", "rounds")):
+    if subject is None or any(all(row.median(cost) is None for row in rows) for cost in (rows[0].traffic, "rounds")):
         return None
     rows = _in_legend_order(rows, looks)
     sets, together = _arranged(rows, subject)
@@ -137,11 +138,11 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
         else:
             panels = drawn.subplots(2, len(shown), squeeze=False, width_ratios=counts).T
         for (upper, lower), title in zip(panels, shown, strict=True):
-            for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
+            for panel, cost in ((upper, rows[0].traffic), (lower, "rounds")):
                 set_cost_axis(panel, rows, cost)
                 _draw(panel, sets[title], looks, cost)
                 _label_x_axis(panel, sets[title], subject, room)
-                panel.set_ylabel(panel.get_ylabel().replace(" per ", "\nper "))
+                panel.set_ylabel(panel.get_ylabel().replace("bytes sent per", "bytes sent\nper"))
                 if not stacked and title != shown[0]:
                     panel.tick_params(labelleft=False)
                     panel.set_ylabel("")
@@ -198,7 +199,7 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
     with styled():
         drawn = blank(PAGE, 3.9 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
-        for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
+        for panel, cost in zip(panels, (rows[0].traffic, "rounds"), strict=True):
             handles = _draw_over_gap(panel, rows, looks, cost)
         drawn.suptitle(f"{aim(rows, to)}, on {graphs} graphs", fontsize=7)
         legend(drawn, handles, PAGE, handlelength=1.0)
@@ -256,7 +257,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
         drawn = blank(width, 4.6 + 0.155 * legend_rows(looks, width))
         panels = drawn.subplots(2, len(sets), squeeze=False, sharex="col", sharey="row")
         for (upper, lower), (title, places) in zip(panels.T, sets.items(), strict=True):
-            for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
+            for panel, cost in ((upper, rows[0].traffic), (lower, "rounds")):
                 set_cost_axis(panel, rows, cost)
                 _draw_along_gap(panel, places, looks, cost)
                 panel.set_xlabel(_gap_label(rows))
@@ -359,7 +360,10 @@ def _shared(rows: Sequence[Row], entry: Callable[[RunRecord], str | None]) -> st
 
 def _gap_label(rows: Sequence[Row]) -> str:
     weights = _shared(rows, lambda record: record.graph.weights)
-    return for_matplotlib(f"spectral gap (weights: {weights})") if weights else "spectral gap"
+    label = "spectral gap"
+    if any(len({run.run_record.graph.gap for run in row.group.runs} - {None}) > 1 for row in rows):
+        label = "median spectral gap"
+    return for_matplotlib(f"{label} (weights: {weights})") if weights else label
 
 
 def _round_limit(rows: Sequence[Row]) -> str:
@@ -503,8 +507,13 @@ def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str) -> None:
     ticks = ticker.LogLocator(subs=subs).tick_values(10**low, 10**high)
     ticks = [value for value in ticks if low <= np.log10(value) <= high - margin / 2]
     ticks = [value for value in ticks if value >= 1 or cost in ("modelled", "seconds")]
-    texts = [ticker.EngFormatter("B")(value) if cost.startswith("bytes") else f"{value:,.12g}" for value in ticks]
-    panel.set(yscale="log", ylabel=cost_label(cost, (row.group for row in rows)))
+    texts = [f"{value:,.12g}" for value in ticks]
+    if cost.startswith("bytes"):
+        texts = [*map(ticker.EngFormatter("B"), ticks)]
+    elif cost in BITS:
+        texts = [*map(ticker.EngFormatter("bit"), ticks)]
+    label = cost_label(cost, (row.group for row in rows))
+    panel.set(yscale="log", ylabel=label.replace("agent with", "agent\nwith"))  # Bits have a long name.
     panel.yaxis.set_minor_locator(ticker.NullLocator())
     panel.set_yticks(ticks, texts)
     panel.set_ylim(10**low, 10**high)
@@ -549,11 +558,10 @@ def arrow_in_legend(panel: Axes, rows: Sequence[Row]) -> list[Any]:
 
 def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> None:
     """Label the categories on the x-axis. The labels are rotated if they are wider than `room` inches."""
-    gaps = [_of_graph(here.values(), "spectral gap") if subject == "graph" else None for here in places.values()]
-    names = [
-        [for_matplotlib(name) or "none"] + ([] if gap is None else [f"{gap:.2g}"])
-        for name, gap in zip(places, gaps, strict=True)
-    ]
+    names = [[for_matplotlib(name) or "none"] for name in places]
+    for name, here in zip(names, places.values(), strict=True):
+        if subject == "graph" and (gap := gap_in_words(row.group for row in here.values())):
+            name.append(gap)
     panel.set_xticks(range(len(names)), ["\n".join(name) for name in names])
     if max(len(word) for name in names for word in name) * 0.058 > room:
         panel.set_xticks(

@@ -18,7 +18,7 @@ from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotli
 from decentral.report.note import Note
 from decentral.report.reading.groups import Group, method_titles
 from decentral.report.reading.modelled_time import in_words
-from decentral.report.reading.runs import COST_WORDS, COSTS, cost_in_words, networks_of
+from decentral.report.reading.runs import BITS, COST_WORDS, COSTS, cost_in_words, networks_of
 from decentral.report.wording import metric_in_words
 
 if TYPE_CHECKING:
@@ -106,6 +106,13 @@ def cost_label(cost: str, together: Iterable[Group]) -> str:
     label, models = cost_in_words(cost, networks_of(runs)), set(map(in_words, runs))
     model = models.pop() if len(models) == 1 else ""
     return f"{label} ({model.removeprefix('seconds ')})" if model else label
+
+
+def usual_costs(traffic: str) -> list[str]:
+    """Return the costs that have a figure unless the user chooses some. Bits take the place of the bytes."""
+    if traffic in BITS:
+        return ["rounds", "gradients", traffic, "modelled", "seconds"]
+    return [cost for cost in COSTS if cost not in BITS]
 
 
 def metric_label(metric: str) -> str:

@@ -25,12 +25,12 @@ from decentral.report.drawing.figures import (
 )
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.reading.groups import SETTING, medians
-from decentral.report.reading.runs import COSTS, Source, cost_in_words, cost_named, networks_of
+from decentral.report.reading.runs import BITS, COSTS, Source, cost_in_words, cost_named, networks_of
 from decentral.report.reading.targets import finite
 from decentral.report.tables.comparison import Comparison, priced
 from decentral.report.tables.rows import DIVERGED, Row
 from decentral.report.tables.verdict import ranked_costs
-from decentral.report.wording import aim_in_words, metric_as_subject
+from decentral.report.wording import aim_in_words, how_counted, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -118,7 +118,8 @@ def picture(comparison: Comparison, cost: str = "", width: float | None = None) 
     aim = aim_in_words(comparison)
     subject, in_caption = cost_label(cost, (row.group for row in rows)), cost_in_words(cost, networks).capitalize()
     if comparison.to:
-        subject += f" {cost_plots.aim(rows, comparison.to)}"
+        subject += "\n" if cost in BITS else " "  # Bits have a long name.
+        subject += cost_plots.aim(rows, comparison.to)
     if comparison.budget:
         metric = comparison.metrics[0]
         grid = [_with_ratios(line, is_maximized=metric in comparison.runs[0].maximize) for line in grid]
@@ -126,6 +127,7 @@ def picture(comparison: Comparison, cost: str = "", width: float | None = None) 
     figure = _figure(grid, labels, places, width)
     figure.suptitle(subject, fontsize=7)
     caption = [f"{in_caption} {aim}, by method and graph.", *_key(rows, grid, comparison.to)]
+    caption += how_counted([comparison.budget.key if comparison.budget else cost])
     return Picture("heatmap", figure, " ".join(caption) + not_shown(left_out))
 
 

@@ -11,7 +11,16 @@ from decentral.errors import ConfigError, unknown
 from decentral.report.drawing import cost_plots, plots, setting_plots, size_plots
 from decentral.report.drawing.choice import AUTOMATIC, Scales, caption_notes, compared_for_figures, shown_rows
 from decentral.report.drawing.figures import Panel, words_above
-from decentral.report.reading.runs import COST_WORDS, COSTS, Run, Source, cost_named, maximized, networks_of
+from decentral.report.reading.runs import (
+    COST_WORDS,
+    COSTS,
+    Run,
+    Source,
+    cost_named,
+    maximized,
+    networks_of,
+    traffic_named,
+)
 from decentral.report.reading.targets import chosen, target_text, unknown_cost_notes, with_curve
 from decentral.report.reading.tuned import how_tuned
 from decentral.report.tables.comparison import priced
@@ -44,14 +53,14 @@ def draw(
     """Draw a figure of the report onto your own axes, in your own matplotlib style. `network` and `t_g` are those of `results`.
 
     Args:
-        figure: The cost on the x-axis, such as "rounds", "epochs" or "bits", or the name of another figure of a report,
+        figure: The cost on the x-axis, such as "rounds", "epochs" or "ideal_bits", or the name of another figure of a report,
             such as "agents". For "heatmap", see `heat_map`.
         runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
             "graph" and "split" show the first run.
         ax: The axes. A figure with several panels, such as the curves on several graphs, needs one for each.
         to: The target, whose first metric the curves show. By default it is that of the runs.
             If that of the worst agent was rarely recorded, they show that of the mean model.
-        cost: The cost on the y-axis of "agents", "gap" and "properties".
+        cost: The cost on the y-axis of "agents", "gap" and "properties", such as "rounds" or "ideal_bits".
         legend: Whether to add a legend to the last axes.
         metric: The recorded metric that the curves show.
         at: A budget in place of the target, such as "epochs=20". The curves end there.
@@ -81,7 +90,7 @@ def draw(
         raise ConfigError(f'at, xscale and yscale are for curves such as "rounds", not for the figure "{figure}"')
     if figure in OF_COSTS:
         to = chosen(found, to)
-    comparison = compared_for_figures(found, to, at, [metric] if metric else [])
+    comparison = compared_for_figures(found, to, at, [metric] if metric else [], traffic=traffic_named(None, [cost]))
     rows, notes = shown_rows(comparison), [*caption_notes(comparison), *plots.left_out(comparison)]
     if figure in ("graph", "split"):
         panels = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))]
@@ -130,7 +139,7 @@ def _on_misses(rows: Sequence[Row]) -> list[str]:
 def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, float], scales: Scales) -> list[Panel]:
     together = plots.curves_of(rows)
     one_place = len({group.where for group in together}) == 1
-    overview = plots.OVERVIEW if one_place else ("bytes_per_agent",)
+    overview = plots.overview_costs(rows[0].traffic) if one_place else (rows[0].traffic,)
     axes = overview if figure == "overview" else (figure,)
     return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to, scales)]
 

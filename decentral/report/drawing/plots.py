@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -17,7 +18,6 @@ from decentral.metrics.names import WORST
 from decentral.report.drawing import cost_plots, heat_maps, setting_plots, size_plots, training_plots
 from decentral.report.drawing.choice import AUTOMATIC, Plot, Scales, compared_for_figures, shown_rows
 from decentral.report.drawing.figures import (
-    AXES,
     COLUMN,
     METRICS,
     PAGE,
@@ -32,6 +32,7 @@ from decentral.report.drawing.figures import (
     metric_label,
     not_shown,
     styled,
+    usual_costs,
     words_above,
 )
 from decentral.report.drawing.marked_points import arrival, is_scattered, recorded_points
@@ -43,13 +44,12 @@ from decentral.report.reading.targets import finite, first_row, is_linear
 from decentral.report.reading.unrecorded import curve_notes
 from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.rows import Row, without_costs
-from decentral.report.wording import aim_in_words, metric_as_subject
+from decentral.report.wording import HOW_COUNTED, aim_in_words, how_counted, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-OVERVIEW = ("rounds", "bytes_per_agent", "modelled", "seconds")
 PANELS = 12  # most panels of a figure, one for each graph and problem
 FEW = 4  # most labels for which the expected rates are drawn too
 GRAPHS = 12  # most graphs that get a figure
@@ -58,7 +58,7 @@ EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search p
 RATES = ("error_rate", "test_error")  # how the metrics begin whose axis is linear and starts at 0
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
-ARRIVED = "every agent at the target"
+ARRIVED = "target reached"
 STAR: dict[str, Any] = {"marker": "*", "s": 75, "edgecolors": "white", "linewidths": 0.4, "zorder": 3, "clip_on": False}
 
 
@@ -117,10 +117,10 @@ def curves_of(rows: Sequence[Row]) -> list[Group]:
     return [replace(row.group, label=row.label) for row in started]
 
 
-def _usual_plots(curves: Sequence[Group], metric: str) -> dict[str, Plot]:
+def _usual_plots(curves: Sequence[Group], metric: str, traffic: str) -> dict[str, Plot]:
     """Return the main metric against each cost, and some others against the rounds, by the name of the figure."""
     runs = [run for group in curves for run in group.runs]
-    usual = {cost: Plot(metric, cost) for cost in AXES}
+    usual = {cost: Plot(metric, cost) for cost in usual_costs(traffic)}
     usual |= {f"metric-{safe_name(own)}": Plot(own, "rounds") for run in runs for own in run.own_metrics}
     if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
         usual["consensus"] = Plot("consensus", "rounds")
@@ -134,9 +134,9 @@ def progress_pictures(
     curves = curves_of(shown_rows(comparison))
     by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen}
     drawings = []
-    for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric)).items():
+    for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric, comparison.traffic)).items():
         caption = _caption(curves, plot.metric, comparison.to, cost_in_words(plot.cost, networks_of(comparison.runs)))
-        caption += _not_drawn(curves, plot.cost)
+        caption = " ".join([caption, *how_counted([plot.cost])]) + _not_drawn(curves, plot.cost)
         if forecasts and _expects(curves, plot.cost, plot.metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
         figure = convergence(
@@ -196,9 +196,10 @@ def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
     curves, metric = curves_of(shown_rows(comparison)), comparison.curve_metric
     caption = _caption(curves, metric, comparison.to, "four costs")
     if len({group.where for group in curves}) > 1:
-        caption = _caption(curves, metric, comparison.to, COST_WORDS["bytes_per_agent"])
-        caption += _not_drawn(curves, "bytes_per_agent")
-    figure = overview(curves, metric, to=comparison.to, scales=scales)
+        caption = _caption(curves, metric, comparison.to, COST_WORDS[comparison.traffic])
+        caption += _not_drawn(curves, comparison.traffic)
+    caption += f" {HOW_COUNTED[comparison.traffic]}"
+    figure = overview(curves, metric, to=comparison.to, scales=scales, traffic=comparison.traffic)
     return Picture("overview", figure, caption, notes_on_curves(curves, metric))
 
 
@@ -245,6 +246,7 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], comparison
     """Draw the cost to reach the target against the settings that vary."""
     drawings = []
     target, cost, points = comparison.to, f"Cost {aim_in_words(comparison)}", cost_plots.caption(rows)
+    points += f" {HOW_COUNTED[comparison.traffic]}"
     if (drawn := size_plots.figure(rows, target)) is not None:
         drawings.append(Picture("agents", drawn, f"{cost} against the number of agents. {points}"))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:
@@ -307,8 +309,9 @@ def convergence(
         columns = 1 if len(places) == 3 else 2
     rows = math.ceil(len(places) / columns)
     row_height = 1.6 if width > 1.5 * COLUMN else 1.15
+    legend_height = 0.155 * (legend_rows(looks, width) + bool(to))  # The target has entries too.
     with styled():
-        figure = blank(width, (2.35 if rows == 1 else 0.5 + row_height * rows) + 0.155 * legend_rows(looks, width))
+        figure = blank(width, (2.35 if rows == 1 else 0.5 + row_height * rows) + legend_height)
         frame = figure if len(places) == 1 else figure.add_subfigure(figure.add_gridspec()[0])  # above the legend
         panels = frame.subplots(rows, columns, sharey=True, squeeze=False)
         handles: list[Any] = []
@@ -361,25 +364,30 @@ def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
     return places, {1: 1, 2: 2, 4: 2}.get(len(places), 3)
 
 
+def overview_costs(traffic: str) -> tuple[str, ...]:
+    return "rounds", traffic, "modelled", "seconds"
+
+
 def overview(
     together: Sequence[Group],
     metric: str = "grad_norm_sq",
     *,
     to: Mapping[str, float] | None = None,
     scales: Scales = AUTOMATIC,
+    traffic: str = "bytes_per_agent",
 ) -> Figure:
-    """Draw a metric against rounds, bytes, modelled time and seconds, in four panels a page wide.
+    """Draw a metric against rounds, traffic, modelled time and seconds, in four panels a page wide.
 
-    With several graphs or problems, each gets one panel against bytes instead.
+    With several graphs or problems, each gets one panel against the traffic instead.
     """
     if len({group.where for group in together}) > 1:
-        return convergence(together, "bytes_per_agent", metric, to=to, scales=scales)
+        return convergence(together, traffic, metric, to=to, scales=scales)
     looks = looks_of(together)
     with styled():
         figure = blank(PAGE, 4.35 + 0.155 * legend_rows(looks, PAGE))
         panels = figure.subplots(2, 2, sharey=True)
         handles: list[Any] = []
-        for letter, panel, axis in zip("abcd", panels.flat, OVERVIEW, strict=True):
+        for letter, panel, axis in zip("abcd", panels.flat, overview_costs(traffic), strict=True):
             curves = [_curve(group, axis, metric) for group in together]
             own_scales = _scales([together], [curves], metric, to or {}, scales)
             shared = _in_view([together], [curves], own_scales)
@@ -515,6 +523,8 @@ def _draw(
         right = max(right, 1.03 * max(cost for cost, _ in stars))
         shared = [*shared, np.array([value for _, value in stars])]
     _format_y_axis(panel, shared, metric, to, linear)
+    if metric in to and any(map(len, shared)):
+        handles.append(_draw_target(panel, to[metric]))
     _format_x_axis(panel, [x for x, _ in found], axis, right, logarithmic)
     panel.set_xlabel(cost_label(axis, together))
     return handles
@@ -535,7 +545,7 @@ def _is_linear(metric: str, values: FloatArray) -> bool:
 def _format_y_axis(
     panel: Axes, curves: Sequence[FloatArray], metric: str, to: Mapping[str, float], linear: bool
 ) -> None:
-    """Set the limits and ticks of the metric's axis, and draw the target's level."""
+    """Set the limits and ticks of the metric's axis, which includes the target's level."""
     level = to.get(metric)
     ticker = need("matplotlib.ticker", "a figure")
     if not linear:
@@ -555,13 +565,9 @@ def _format_y_axis(
         top = min(max(float(y.max()) for y in shown), 1e4 * start)  # one that diverges does not set the scale
         margin = min(4.0, max(top / low, 2.0) ** 0.1)
         bottom = max(low / margin, SMALLEST)
-        if level:  # room for a word below the line
-            share = float(np.clip(18 * panel.figure.dpi / 72 / panel.bbox.height, 0.17, 0.4))
-            bottom = min(bottom, level * min(level / start, 1e-2) ** share)
+        if level:  # room for stars on the line
+            bottom = min(bottom, level * min(level / start, 1e-2) ** 0.08)
         panel.set_ylim(bottom, margin * max(top, level or 0.0, 2 * bottom))
-    if level is not None and shown:
-        is_above = any(y[0] > level and (y < level).sum() > 2 for y in shown)
-        _draw_target(panel, level, is_above, is_for_agents=metric in WORST.values())
     if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])
         stride = max(1, 2 * round(decades / 14))
@@ -572,27 +578,13 @@ def _format_y_axis(
             panel.yaxis.set_major_formatter("{x:.3g}")
 
 
-def _draw_target(panel: Axes, level: float, is_above: bool, is_for_agents: bool) -> None:
-    """Draw the level of the target, and name it inside the panel: below its line, or above if curves go on below it.
-
-    A target for all agents is named on the left and below, away from the stars.
-    """
-    side, corner, offset = "right", 1, (-1, -2.5)
-    if is_for_agents:
-        side, corner, offset, is_above = "left", 0, (3, -7), False
-    box = need("matplotlib.transforms", "a figure").Bbox
-
-    def up_to_the_words(renderer: object) -> Any:
-        height = (8.5 - offset[1]) * panel.figure.dpi / 72  # of the words and their distance from the line
-        top = panel.transData.transform((1, level))[1]
-        if is_above:
-            top += height
-        top = np.clip(top, panel.bbox.y0 + height, panel.bbox.y1)
-        return box.from_extents(panel.bbox.x0, panel.bbox.y0, panel.bbox.x1, top)
-
-    panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
-    panel.annotate(f"target {level:g}", (corner, 1), offset, xycoords=up_to_the_words, in_layout=False,
-                   textcoords="offset points", ha=side, va="top", fontsize=7, color="0.35", zorder=1.9)  # fmt: skip
+def _draw_target(panel: Axes, level: float) -> Any:
+    """Draw the level of the target, and return its legend handle. In a small panel, a line would cross its name."""
+    label = f"target {level:g}"
+    if power := re.fullmatch(r"(.+)e\+?(.+)", f"{level:g}"):
+        factor = "" if power[1] == "1" else rf"{power[1]}\times"
+        label = f"target ${factor}10^{{{int(power[2])}}}$"
+    return panel.axhline(level, color="0.25", linewidth=0.8, dashes=(1, 1.5), zorder=1, label=label)
 
 
 def _format_x_axis(panel: Axes, costs: Sequence[FloatArray], axis: str, right: float, logarithmic: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -138,6 +139,8 @@ def graph_caption(run: Run) -> str:
     if graph.diameter is not None:
         facts.append(f"diameter {graph.diameter}")
     name = run.graph_name.removesuffix(f":{graph.agents}")
+    if seed := re.search(r",seed=(\d+)", graph.name):
+        name += f", as drawn with seed {seed[1]}"
     return f"The communication graph ({name}): {', '.join(facts)}."
 
 

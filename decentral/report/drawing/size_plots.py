@@ -148,7 +148,7 @@ def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
 
     It is None if the size does not vary, no run reached the target, or there are too many families to tell apart.
     """
-    lines, costs = lines_of(rows), ("bytes_per_agent", "rounds")
+    lines, costs = lines_of(rows), (rows[0].traffic, "rounds")
     if any(all(row.median(cost) is None for line in lines for row in line.rows) for cost in costs):
         return None
     families = list(dict.fromkeys(line.family for line in lines))
@@ -175,7 +175,7 @@ def _by_family(lines: Sequence[Line], families: Sequence[str], title: str) -> Fi
         panels = drawn.subplots(2, len(families), sharex="col", sharey="row")
         for (upper, lower), family in zip(panels.T, families, strict=True):
             shown = [method for method, line in zip(methods, lines, strict=True) if line.family == family]
-            for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
+            for panel, cost in ((upper, lines[0].rows[0].traffic), (lower, "rounds")):
                 draw(panel, shown, cost, methods)
                 panel.label_outer()
             upper.set_title(words_above(family or "default", PAGE / len(families)))

@@ -9,10 +9,10 @@ import numpy as np
 
 from decentral.errors import ConfigError, nearest
 from decentral.logs import byte_text, number
-from decentral.report.reading.runs import FloatArray, Networks, Run, cost_in_words, cost_named
+from decentral.report.reading.runs import BITS, FloatArray, Networks, Run, cost_in_words, cost_named
 
 END = "end"
-AXES = ("rounds", "epochs", "gradients", "bytes", "bits", "seconds", "measured")  # the costs that a budget can limit
+AXES = ("rounds", "epochs", "gradients", "bytes", *BITS, "seconds", "measured")  # the costs that a budget can limit
 FAILED = ("diverged", "failed")
 ROUNDING = 1e-9  # relative error of a cumulative cost
 RECENT = 0.95
@@ -20,11 +20,9 @@ RECENT = 0.95
 
 
 def cost_along(run: Run, axis: str) -> FloatArray:
-    """Return a cumulative cost at each recorded round: "epochs", "bits" per agent, or one of `Run.along`."""
+    """Return a cumulative cost at each recorded round: "epochs", or one of `Run.along`."""
     if not run.rows:
         return np.empty(0)
-    if axis == "bits":
-        return 8 * run.along("bytes_per_agent")
     if axis == "epochs":
         return run.along("rounds") / _rounds_per_epoch(run)
     return run.along(axis)
@@ -83,6 +81,11 @@ class Budget:
         return f"{self.cost}={self.amount:.12g}"
 
     @property
+    def key(self) -> str:
+        """The name of its cost for `cost_along`. For `END` it is the rounds."""
+        return cost_named(self.cost.replace(END, "rounds"), self.networks)
+
+    @property
     def in_words(self) -> str:
         """A text such as "after 500 rounds" or "at the end"."""
         if self.cost == END:
@@ -95,17 +98,17 @@ class Budget:
         if self.cost == "bytes":
             return f"{byte_text(*ends)} per agent"
         unit = self.cost.replace(END, "rounds")
-        if self.cost in ("seconds", "measured"):
-            unit = cost_in_words(cost_named(self.cost, self.networks), self.networks)
-        if ends == [1]:
+        if self.cost in (*BITS, "seconds", "measured"):
+            unit = cost_in_words(self.key, self.networks)
+        if ends == [1] and self.cost not in BITS:
             unit = unit.removesuffix("s")
-        if self.cost in ("gradients", "bits"):
+        if self.cost == "gradients":
             unit += " per agent"
         return f"{' to '.join(dict.fromkeys(map(number, ends)))} {unit}"
 
     def spent_by(self, run: Run) -> FloatArray:
         """Return this budget's cost at each recorded round. For `END` it is the rounds."""
-        return cost_along(run, cost_named(self.cost.replace(END, "rounds"), self.networks))
+        return cost_along(run, self.key)
 
     def row_of(self, run: Run) -> int | None:
         """Return the last row of the trace within the budget, or None if the run did not get that far."""

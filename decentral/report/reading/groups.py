@@ -17,7 +17,7 @@ from decentral.experiment import marks
 from decentral.report.reading.budget import cost_along
 from decentral.report.reading.keys import varying
 from decentral.report.reading.naming import fold_tuned_values, name_graphs
-from decentral.report.reading.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs
+from decentral.report.reading.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs, flat
 
 NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
 SETTING = ("graph", "problem", "data", "network")  # the tables that define the setting of a comparison
@@ -84,6 +84,10 @@ class Group:
         ordered = sorted(self.runs, key=lambda run: (has_target and run.status != "target", run.rounds, run.folder))
         return ordered[len(ordered) // 2]
 
+    def used(self, key: str) -> list[Any]:
+        """Return the value of a dotted key of [algorithm] with which each run ended, or None if it has none."""
+        return [flat(run.run_record.parameters, "algorithm.").get(key) for run in self.runs]
+
     def along(self, axis: str) -> FloatArray:
         """Return the median cost over the runs at each recorded round of `middle`.
 
@@ -91,7 +95,7 @@ class Group:
         target, the costs are scaled to end at the median of the runs' total costs, where the table has them.
 
         Args:
-            axis: The cost, as in `Run.along`, or "epochs" or "bits".
+            axis: The cost, as in `Run.along`, or "epochs".
         """
         rounds, own = self.middle.trace["round"], cost_along(self.middle, axis)
         if len(self.runs) == 1 or not own.size or not np.isfinite(own).all():
@@ -426,6 +430,21 @@ def value_in_words(value: object) -> str:
     if isinstance(value, float):
         return f"{value:.4g}"
     return "default" if value is None else str(value)
+
+
+def range_in_words(values: Iterable[object], digits: int = 4) -> str:
+    """Return one text for the values of several runs, such as "5", "5 to 8" or "saga or sgd". None is no value."""
+    known = [value for value in values if value is not None]
+    numbers = sorted(value for value in known if isinstance(value, int | float) and not isinstance(value, bool))
+    if len(numbers) < len(known):
+        return " or ".join(sorted(set(map(value_in_words, known))))
+    ends = [f"{end:,}" if isinstance(end, int) else f"{end:.{digits}g}" for end in numbers[:1] + numbers[-1:]]
+    return " to ".join(dict.fromkeys(ends))
+
+
+def gap_in_words(together: Iterable[Group]) -> str:
+    """Return the spectral gap of these groups, or its range if their seeds drew different graphs. It is "" if unknown."""
+    return range_in_words((run.run_record.graph.gap for group in together for run in group.runs), digits=2)
 
 
 def in_words(key: str, value: object) -> str:

@@ -35,12 +35,15 @@ from decentral.storage.run_record import Cause, RunRecord
 FloatArray = NDArray[np.float64]
 Networks = tuple[str, ...]
 
-COSTS = ("rounds", "gradients", "bytes_per_agent", "bytes_per_arc", "modelled", "seconds")
+BITS = ("ideal_bits", "bits")
+"""The bits that an agent has sent: as papers count them, and on the wire."""
+COSTS = ("rounds", "gradients", "bytes_per_agent", "bytes_per_arc", *BITS, "modelled", "seconds")
 COST_WORDS = {
     "rounds": "communication rounds",
     "epochs": "epochs",
     "gradients": "sample gradients per agent",
-    "bits": "bits sent per agent",
+    "ideal_bits": "bits sent per agent without headers",
+    "bits": "bits sent per agent with headers",
     "bytes_per_agent": "bytes sent per agent",
     "bytes_per_arc": "bytes sent per directed link",
     "modelled": "time in arbitrary units",
@@ -312,32 +315,41 @@ class Run:
         """Return a cumulative cost at each recorded round.
 
         Args:
-            axis: "rounds", "gradients" (component gradients per agent), "bytes_per_agent" or "bytes_per_arc" (wire bytes, NaN if
-                run.json does not describe the graph), "modelled" (the modelled time), or "seconds" (wall-clock time).
+            axis: "rounds", "gradients" (component gradients per agent), "bytes_per_agent" or "bytes_per_arc" (wire bytes),
+                "bits" (wire bits per agent), "ideal_bits" (per agent, without headers and padding), "modelled" (the
+                modelled time), or "seconds" (wall-clock time). Traffic is NaN if run.json does not describe the graph.
         """
         match axis:
             case "rounds":
                 return self.column("round")
             case "bytes_per_agent" | "bytes_per_arc":
-                graph = self.run_record.graph
-                agents = graph.agents or np.nan
-                divisor = agents
-                if axis == "bytes_per_arc":  # on a time-varying graph, the messages of one round
-                    arcs = np.nan if graph.edges is None else 2 * graph.edges
-                    divisor = arcs if graph.messages is None else graph.messages
-                rounds, wire = self.column("round"), self.column("wire_bytes")
-                found = np.zeros(len(rounds))
-                for loss in reversed(self.run_record.lost):  # before it there were more agents, and other arcs
-                    before = np.interp(np.minimum(rounds, loss.round), rounds, wire)
-                    found, wire = found + (wire - before) / (divisor or 1), before
-                    agents += len(loss.agents)
-                    divisor = agents if axis == "bytes_per_agent" else 2 * loss.edges
-                return found + wire / (divisor or 1)
+                return self._shared(self.column("wire_bytes"), among_arcs=axis == "bytes_per_arc")
+            case "bits":
+                return 8 * self.along("bytes_per_agent")
+            case "ideal_bits":
+                return self._shared(self.trace.get("ideal_bits", np.full(self.rows, np.nan)), among_arcs=False)
             case "modelled":
                 return self.column("modelled_seconds")
             case "gradients" | "seconds":
                 return self.column(axis)
         raise ConfigError(unknown("axis", axis, COSTS))
+
+    def _shared(self, traffic: FloatArray, among_arcs: bool) -> FloatArray:
+        """Divide the cumulative traffic of all agents among the agents or the arcs that existed at each time."""
+        graph = self.run_record.graph
+        agents = graph.agents or np.nan
+        divisor = agents
+        if among_arcs:  # on a time-varying graph, the messages of one round
+            arcs = np.nan if graph.edges is None else 2 * graph.edges
+            divisor = arcs if graph.messages is None else graph.messages
+        rounds = self.column("round")
+        found = np.zeros(len(rounds))
+        for loss in reversed(self.run_record.lost):  # before it there were more agents, and other arcs
+            before = np.interp(np.minimum(rounds, loss.round), rounds, traffic)
+            found, traffic = found + (traffic - before) / (divisor or 1), before
+            agents += len(loss.agents)
+            divisor = 2 * loss.edges if among_arcs else agents
+        return found + traffic / (divisor or 1)
 
 
 Source = Run | str | os.PathLike[str]
@@ -375,6 +387,15 @@ def cost_named(name: str, networks: Networks) -> str:
     if name == "seconds" and all(networks):
         return "modelled"
     return {"bytes": "bytes_per_agent", "measured": "seconds"}.get(name, name)
+
+
+def traffic_named(traffic: str | None, costs: Iterable[str | None] = ()) -> str:
+    """Return the cost that counts traffic: the named one, or else the first of `BITS` among `costs`, or else the bytes."""
+    if traffic is None:
+        return next((cost for cost in costs if cost in BITS), "bytes_per_agent")
+    if traffic not in ("bytes", "bytes_per_agent", *BITS):
+        raise ConfigError(unknown("unit of traffic", traffic, ("bytes", *BITS)))
+    return cost_named(traffic, ("",))
 
 
 def cost_in_words(cost: str, networks: Networks) -> str:

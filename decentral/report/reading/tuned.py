@@ -18,6 +18,8 @@ class StoredTuning(msgspec.Struct, frozen=True, omit_defaults=True):
 
     tuned_for: str = ""
     tuned_keys: dict[str, list[str]] = {}
+    tuned_trials: int = 0
+    tuned_seeds: list[int] = []
 
 
 @dataclass(frozen=True)
@@ -27,10 +29,14 @@ class Tuned:
     Attributes:
         goal: The cost or the metric of `tune --for`, or "" if the run is not part of a tuned study.
         keys: The dotted keys whose values the trials chose. There are none for an untuned run of such a study.
+        trials: The number of trials of each method in each setting, or 0 if an earlier release did not record it.
+        seeds: The seeds with which trials may have run or been validated, if they are recorded.
     """
 
     goal: str = ""
     keys: tuple[str, ...] = ()
+    trials: int = 0
+    seeds: tuple[int, ...] = ()
 
     @property
     def metric(self) -> str:
@@ -52,7 +58,7 @@ def how_tuned(run: Run) -> Tuned:
     if not run.is_tuned:
         return Tuned(stored.tuned_for)
     keys = stored.tuned_keys.get(run.settings.get("algorithm.name", ""), [])
-    return Tuned(stored.tuned_for, tuple(keys))
+    return Tuned(stored.tuned_for, tuple(keys), stored.tuned_trials, tuple(stored.tuned_seeds))
 
 
 def _from_folder_name(run: Run) -> Tuned:

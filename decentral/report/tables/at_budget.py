@@ -105,14 +105,14 @@ def columns_at(rows: Sequence[Row], budget: Budget, are_named: bool) -> list[Col
         priorities = [Priority.ALWAYS, Priority.PHONE, *[Priority.IF_ROOM] * len(metrics)]
     found = [_metric_column(rows, budget, *pair) for pair in zip(metrics, priorities, strict=False)]
     costs_of = cache(lambda run: costs_in(run, budget.row_of(run)))
-    cost_priorities = {"rounds": Priority.PAPER, "bytes_per_agent": Priority.NARROW_PAPER}
+    cost_priorities = {"rounds": Priority.PAPER} | columns.traffic_priorities(rows, Priority.NARROW_PAPER)
     if all(budget.networks):
         cost_priorities |= {"modelled": Priority.ALWAYS, "rounds": Priority.IF_ROOM}
     for cost in COSTS:
         cells = [columns.cost_cell(row, cost, _cost_spread(row, cost)) for row in rows]
         priority = cost_priorities.get(cost, Priority.WIDE_ONLY)
         found.append(columns.cost_column(cost, priority, cells, costs_of, budget.networks))
-    found.append(columns.ratio_column(rows, Priority.WIDE_ONLY, "bytes_per_agent", marks_best=False))
+    found.append(columns.ratio_column(rows, Priority.WIDE_ONLY, rows[0].traffic, marks_best=False))
     return [*found, columns.best_column(rows, Priority.WIDE_ONLY, partial(budget.best_of, metric=metrics[0]))]
 
 

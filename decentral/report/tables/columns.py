@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from decentral.logs import byte_text, number, short_number
-from decentral.report.reading.runs import Networks, Run, cost_in_words
+from decentral.report.reading.runs import BITS, Networks, Run, cost_in_words
 from decentral.report.reading.targets import best_value, spent
 from decentral.report.tables.order import Bounds
 from decentral.report.tables.rows import Row, is_timed, marked_best
@@ -34,6 +34,8 @@ class Priority(IntEnum):
     IF_AMPLE_ROOM = 6
     WIDE_ONLY = 7
     """The terminal has it only with --wide."""
+    IF_NAMED = 8
+    """Only --columns shows it."""
 
 
 COST_HEADINGS = {
@@ -41,6 +43,8 @@ COST_HEADINGS = {
     "gradients": ("gradients\nper agent", "gradients\nper agent"),
     "bytes_per_agent": ("bytes\nper agent", "wire bytes\nper agent"),
     "bytes_per_arc": ("bytes\nper arc", "wire bytes\nper arc"),
+    "ideal_bits": ("bits per\nagent, no\nheaders", "bits per agent\nwithout headers"),
+    "bits": ("bits per\nagent, with\nheaders", "bits per agent\nwith headers"),
 }
 """The heading of a cost in the terminal, and in full. A time is headed by its unit."""
 CostsOf = Callable[[Run], Mapping[str, Any]]
@@ -109,13 +113,18 @@ def columns_to(rows: Sequence[Row], to: Mapping[str, float], networks: Networks)
     return [
         replace(cost("rounds", Priority.PHONE), keeps_quartiles=True),
         cost("gradients", Priority.PAPER),
-        cost("bytes_per_agent", Priority.ALWAYS),
-        cost("bytes_per_arc", Priority.WIDE_ONLY),
-        ratio_column(rows, Priority.IF_ROOM, "bytes_per_agent"),
+        *(cost(key, priority) for key, priority in traffic_priorities(rows, Priority.ALWAYS).items()),
+        ratio_column(rows, Priority.IF_ROOM, rows[0].traffic),
         *times,
         cost("seconds", Priority.IF_AMPLE_ROOM),
         best_column(rows, best_priority, lambda run: best_value(run, next(iter(to)))),
     ]
+
+
+def traffic_priorities(rows: Sequence[Row], main: Priority) -> dict[str, Priority]:
+    """Return the priority of each column of traffic. The one by which the rows count it has `main`."""
+    others = dict.fromkeys(("bytes_per_agent", "bytes_per_arc"), Priority.WIDE_ONLY)
+    return others | dict.fromkeys(BITS, Priority.IF_NAMED) | {rows[0].traffic: main}
 
 
 def _cell_to_target(row: Row, cost: str) -> Cell:
@@ -134,12 +143,21 @@ def _cell_to_target(row: Row, cost: str) -> Cell:
 def _cost_text(cost: str, amount: float) -> str:
     if cost.startswith("bytes"):
         return byte_text(amount)
+    if cost in BITS:
+        return _bit_text(amount)
     return number(amount)
+
+
+def _bit_text(*values: float, like: float | None = None) -> str:
+    """Like `byte_text`, for bits: "4.56 kbit"."""
+    return byte_text(*values, like=like).replace("B", "bit")
 
 
 def cost_column(key: str, priority: Priority, cells: Sequence[Cell], costs_of: CostsOf, networks: Networks) -> Column:
     words = textwrap.fill(cost_in_words(key, networks), 9)
     heading, full_heading = COST_HEADINGS.get(key, (words, words))
+    if key == "bits":  # A table of runs has the same in bytes.
+        return Column(key, heading, full_heading, priority, cells)
     return Column(key, heading, full_heading, priority, cells, lambda run: costs_of(run).get(key))
 
 
@@ -154,6 +172,8 @@ def cost_cell(row: Row, cost: str, spread: Spread) -> Cell:
     text, quartiles = _cost_text(cost, median), f"{short_number(low)}–{short_number(high)}"
     if cost.startswith("bytes"):
         quartiles = byte_text(low, high, like=median)
+    elif cost in BITS:
+        quartiles = _bit_text(low, high, like=median)
     if low == high:
         return Cell(median, text)
     return Cell(median, text, quartiles)
@@ -166,7 +186,8 @@ def ratio_column(rows: Sequence[Row], priority: Priority, cost: str, marks_best:
             cells[k] = Cell(ratio, f"{ratio:.3g}", is_best=marks_best and marked_best(rows, row, cost))
     if cost == "modelled":
         return Column("time_ratio", "time\nratio", "time relative\nto the best", priority, cells)
-    return Column("ratio", "bytes\nratio", "bytes relative\nto the best", priority, cells)
+    unit = "bits" if cost in BITS else "bytes"
+    return Column("ratio", f"{unit}\nratio", f"{unit} relative\nto the best", priority, cells)
 
 
 def best_column(rows: Sequence[Row], priority: Priority, of_run: Callable[[Run], float | None]) -> Column:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from decentral.errors import need
 from decentral.logs import number
+from decentral.report.reading.groups import gap_in_words
 from decentral.report.tables.columns import Column, Priority
 from decentral.report.tables.comparison import Comparison, Kind, Note, of_rows
 from decentral.report.tables.differences import tuned_values
@@ -134,7 +135,7 @@ def _grid(comparison: Comparison, width: int, named: Sequence[Column], kept: str
     name_width = max((len(name) for row in rows for name in (row.label, row.group.where)), default=0)
     gaps_differ = len({row.group.gap for row in rows}) > 1
     if gaps_differ:
-        name_width = max(name_width, len("spectral gap 0.001"))
+        name_width = max(name_width, *(len(f"spectral gap {gap_in_words([row.group])}") for row in rows))
     columns = named or _fitting(comparison.columns, texts, width - min(name_width, NAME_WIDTH), kept, width >= WIDE)
     for column in columns:
         grid.add_column(text(column.heading), justify="right", overflow="fold")
@@ -144,7 +145,7 @@ def _grid(comparison: Comparison, width: int, named: Sequence[Column], kept: str
             grid.add_row(text(place, style="bold"))
             gap, *others = {row.group.gap for _, row in together}  # others: graphs that are told apart by the labels
             if gap and not others and gaps_differ:
-                grid.add_row(text(f"spectral gap {gap:.2g}", style="dim"))
+                grid.add_row(text(f"spectral gap {gap_in_words(row.group for _, row in together)}", style="dim"))
         for index, row in together:
             grid.add_row(text(row.label), *(text(texts[column.key][index]) for column in columns))
     return grid
@@ -161,10 +162,11 @@ def _fitting(
     columns: Sequence[Column], texts: Mapping[str, Sequence[str]], room: int, kept: str, wide: bool
 ) -> list[Column]:
     """The columns that fit into `room` characters. The least important ones go first, but never `kept`."""
+    least_important = Priority.WIDE_ONLY if wide else Priority.IF_AMPLE_ROOM
     widths = {
         column.key: 2 + max(len(line) for text in (column.heading, *texts[column.key]) for line in text.splitlines())
         for column in columns
-        if wide or column.priority < Priority.WIDE_ONLY or column.key == kept
+        if column.priority <= least_important or column.key == kept
     }
     by_priority = sorted(columns, key=lambda column: column.priority)
     for column in reversed(by_priority):

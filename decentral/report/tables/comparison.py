@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from decentral.errors import ConfigError, unknown
 from decentral.report.note import Kind, Note
 from decentral.report.reading.budget import END, Budget
 from decentral.report.reading.modelled_time import Network, on_network, timed
-from decentral.report.reading.runs import Run, Source, as_runs, cost_named, maximized, networks_of
+from decentral.report.reading.runs import Run, Source, as_runs, cost_named, maximized, networks_of, traffic_named
 from decentral.report.reading.targets import chosen, shared_target, target_text, why_not, with_accuracy, with_curve
 from decentral.report.tables import at_budget, coordinates
 from decentral.report.tables.columns import Column, Priority, columns_to
@@ -46,6 +46,11 @@ class Comparison:
     def metrics(self) -> tuple[str, ...]:
         """The metrics of the target, or those that are compared at the budget. The main one comes first."""
         return self.rows[0].metrics
+
+    @property
+    def traffic(self) -> str:
+        """The cost that counts traffic."""
+        return self.rows[0].traffic
 
     @property
     def curve_metric(self) -> str:
@@ -123,6 +128,7 @@ def compared(
     at: str | None = None,
     metrics: Sequence[str] = (),
     sort: str | None = "study",
+    traffic: str | None = None,
 ) -> Comparison:
     """Compare runs at the target `to` or at the budget `at`. By default that is the runs' own target, or else their end.
 
@@ -132,6 +138,7 @@ def compared(
         at: "end", or a text such as "rounds=500".
         metrics: The metrics to compare at the budget. By default they are all that were recorded.
         sort: "study" for the order of the runs, a column, or None to have the best rows first.
+        traffic: "bytes", "ideal_bits" or "bits". By default traffic is counted in bytes, unless `at` or `sort` names bits.
 
     Raises:
         ConfigError: If there is no run, an argument is not valid, or both a target and a budget are asked for.
@@ -148,13 +155,19 @@ def compared(
     if to or (at is None and not metrics and shared_target(runs)):
         target = chosen(runs, to)
         usual = "modelled" if all(networks_of(runs)) else "rounds"
-        return of_rows(table(runs, target, sort=sort or usual), target, runs)
+        rows = table(runs, target, sort=sort or usual)
+        return of_rows(_counting(rows, traffic_named(traffic, [sort])), target, runs)
     budget = Budget.parse(END if at is None else at, networks_of(runs))
     rows = at_budget.rows_at(runs, budget, at_budget.metrics_of(runs, metrics), sort)
+    rows = _counting(rows, traffic_named(traffic, [budget.cost, sort]))
     columns = at_budget.columns_at(rows, budget, are_named=bool(metrics))
     notes = [*at_budget.notes_at(rows, budget, _main_metrics(columns)), *notes_on(rows, {})]
     notes += coordinates.notes([row.group for row in rows], _main_metrics(columns))
     return Comparison(rows, columns, notes, runs, {}, budget)
+
+
+def _counting(rows: Sequence[Row], traffic: str) -> list[Row]:
+    return [replace(row, traffic=traffic) for row in rows]
 
 
 def of_rows(rows: Sequence[Row], to: Mapping[str, float], runs: Sequence[Run] = ()) -> Comparison:

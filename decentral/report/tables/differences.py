@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from decentral.algorithms.choice import Source
-from decentral.report.reading.groups import Group, in_words, listed, value_in_words
+from decentral.report.reading.groups import Group, in_words, listed, range_in_words
 from decentral.report.reading.keys import ROLES
 from decentral.report.reading.runs import COMPRESSOR, SIZES, Run, flat
 from decentral.report.reading.tuned import how_tuned
@@ -68,7 +68,7 @@ def differences(together: Sequence[Group]) -> Differences:
     if not values:
         return Differences((), {})
     started = list(next(iter(values.values())))
-    values[CHOSEN_BY] = {group: _merged([chosen_by(run) for run in _started(group)]) for group in started}
+    values[CHOSEN_BY] = {group: range_in_words(map(chosen_by, _started(group))) for group in started}
     columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values}
     if other_keys := [key for key in values if key not in COLUMNS]:
         columns["other"] = {group: _other_settings(values, other_keys, group) for group in started}
@@ -91,7 +91,9 @@ def differing_values(together: Sequence[Group]) -> dict[str, dict[Group, str]]:
     given = {key for group in settings for run in _started(group) for key in _given_keys(run)}
     found = {}
     for key in keys:
-        texts = {group: _merged([one.get(key) for one in of_runs]) for group, of_runs in settings.items()}
+        texts = {
+            group: range_in_words(one.get(key) for one in of_runs) or ABSENT for group, of_runs in settings.items()
+        }
         distinct = set(texts.values())
         if key.startswith(("algorithm.", "problem.")) and key not in COLUMNS and key not in given:
             distinct.discard(ABSENT)  # Another method or problem has other keys.
@@ -181,15 +183,6 @@ def _is_in_names(key: str, together: Sequence[Group]) -> bool:
     return all(len(values) > 1 for values in by_method.values())
 
 
-def _merged(values: Sequence[object]) -> str:
-    """Return one text for the values of a row's seeds, such as "5", "5 to 8" or "saga or sgd"."""
-    known = [value for value in values if value is not None]
-    numbers = [value for value in known if isinstance(value, int | float)]
-    if len(set(numbers)) > 2:
-        return f"{value_in_words(min(numbers))} to {value_in_words(max(numbers))}"
-    return " or ".join(sorted({value_in_words(value) for value in known})) or ABSENT
-
-
 def _other_settings(values: dict[str, dict[Group, str]], keys: Sequence[str], group: Group) -> str:
     """Return a row's values of these keys, such as "parts=6, dtype=float32", without those that do nothing."""
     texts = []
@@ -203,7 +196,7 @@ def _other_settings(values: dict[str, dict[Group, str]], keys: Sequence[str], gr
 def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
     """Return (label, setting, values as text) for tuned rows and for values that the labels leave out, method by method.
 
-    For "auto", the value is that of the run of median length.
+    A value that differs between the seeds, by "auto" or after a restart, is given as a range.
     """
     lines = []
     for group in sorted((row.group for row in rows if not row.refused), key=lambda group: group.label):
@@ -220,10 +213,11 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
         keys -= _unused_keys(run)
         given, searched = [], []
         for key in filter(keys.__contains__, values):
+            taken = [value for value in group.used(key) if isinstance(value, int | float)]
             if values[key] != "auto":
-                given.append(in_words(key, values[key]))
-            elif isinstance(used.get(key), int | float):
-                searched.append(in_words(key, used[key]))
+                given.append(in_words(key, range_in_words(taken) or values[key]))
+            elif taken:
+                searched.append(in_words(key, range_in_words(taken)))
         if searched:
             given.append(f"auto: {', '.join(searched)}")
         if given:

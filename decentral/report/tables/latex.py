@@ -6,16 +6,17 @@ import itertools
 import re
 import textwrap
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from decentral.errors import ConfigError, unknown
 from decentral.report.escaping import FORMULA, as_typeset, check_labels, for_latex, words_of
+from decentral.report.reading.groups import gap_in_words
 from decentral.report.tables.columns import Cell, Priority
 from decentral.report.tables.compare import TUNED_HEADINGS
 from decentral.report.tables.comparison import Column, Comparison, Kind
 from decentral.report.tables.differences import Differences, tuned_values
 from decentral.report.tables.rows import Row
-from decentral.report.wording import metric_in_words
+from decentral.report.wording import how_counted, metric_in_words
 
 WIDTHS = {"column": 229.0, "page": 465.0}
 """Points that fit a column and a page of the usual two-column styles."""
@@ -52,12 +53,14 @@ class Sheet:
         numbers: The other columns.
         above: The LaTeX to put before the line of each index, such as a rule.
         quartiles: Whether the cells have quartiles.
+        keys: The keys of the comparison's columns that it shows.
     """
 
     stubs: list[Strip]
     numbers: list[Strip]
     above: dict[int, str]
     quartiles: bool
+    keys: Sequence[str] = ()
 
 
 def latex_table(
@@ -239,7 +242,7 @@ def _methods_as_rows(rows: Sequence[Row], columns: Sequence[Column], limit: floa
         bold = frozenset(k for k, cell in enumerate(column.cells) if cell.is_best)
         texts = [_number(row, cell, quartiles) for row, cell in zip(rows, column.cells, strict=True)]
         numbers.append(Strip(_heading(column), texts, bold))
-    return Sheet(stubs, numbers, dict.fromkeys(starts, r"\midrule"), quartiles)
+    return Sheet(stubs, numbers, dict.fromkeys(starts, r"\midrule"), quartiles, [column.key for column in columns])
 
 
 def _methods_as_columns(
@@ -268,11 +271,12 @@ def _methods_as_columns(
         + rf"\multicolumn{{2}}{{@{{}}l}}{{\rlap{{\itshape {for_latex(_heading(column))}}}}} \\"
         for k, column in enumerate(columns)
     }
-    sheet = Sheet(stubs, numbers, above, quartiles)
+    sheet = Sheet(stubs, numbers, above, quartiles, [column.key for column in columns])
     gaps = [{row.group.gap for row in place} for place in places]
     if all(len(own) == 1 and None not in own for own in gaps) and any(own != gaps[0] for own in gaps):
-        gap = Strip("spectral\ngap", [f"{place[0].group.gap:.2g}" for place in places] * len(columns))
-        with_gap = Sheet([*stubs, gap], numbers, above, quartiles)
+        texts = [gap_in_words(row.group for row in place).replace(" to ", " to\n") for place in places]
+        gap = Strip("spectral\ngap", texts * len(columns))
+        with_gap = replace(sheet, stubs=[*stubs, gap])
         if len(_parts(with_gap, limit)) == len(_parts(sheet, limit)):
             return with_gap
     return sheet
@@ -345,4 +349,5 @@ def _reading_aid(comparison: Comparison, sheet: Sheet) -> list[str]:
             parts.append("Best: the largest recorded value.")
         else:
             parts.append("Best: the smallest recorded error.")
+    parts += how_counted(sheet.keys)
     return [" ".join(parts)] if parts else []

@@ -45,6 +45,7 @@ class Row:
         least_costs: For each run, the lowest costs that it may need. They are below `costs` if the target was checked
             only in some rounds. For a run that missed the target, they are what it had spent.
         won: The costs in which the row is sure to be the cheapest of its place, or to tie with the cheapest.
+        traffic: The cost by which tables, figures and verdicts count traffic: "bytes_per_agent", "ideal_bits" or "bits".
     """
 
     group: Group
@@ -55,6 +56,7 @@ class Row:
     ratios: dict[str, float] = field(default_factory=dict)
     least_costs: Mapping[Run, dict[str, Any]] = field(default_factory=dict)
     won: frozenset[str] = frozenset()
+    traffic: str = "bytes_per_agent"
 
     def wins(self, cost: str) -> bool:
         """Return whether this row is sure to be the cheapest in its setting, or to tie with the cheapest."""

@@ -14,8 +14,15 @@ from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import TIE, Bounds, Standing, standing
 from decentral.report.tables.rows import Row, is_timed
 
-NOUNS = {"modelled": "time", "bytes_per_agent": "bytes", "rounds": "rounds", "gradients": "gradients"}
-"""The costs that have a verdict, in its order, and the word for each."""
+NOUNS = {
+    "modelled": "time",
+    "bytes_per_agent": "bytes",
+    "ideal_bits": "bits",
+    "bits": "bits",
+    "rounds": "rounds",
+    "gradients": "gradients",
+}
+"""The costs that may have a verdict, and the word for each."""
 CLEAR_FACTOR = 1.1
 """The smallest factor between two costs that a verdict states."""
 
@@ -99,7 +106,7 @@ def _is_known_convex(run: Run) -> bool:
 
 def ranked_costs(rows: Sequence[Row]) -> list[str]:
     """Return the costs that have a verdict. Time is among them, and comes first, if the user has described it."""
-    costs = list(NOUNS)
+    costs = ["modelled", *dict.fromkeys(row.traffic for row in rows), "rounds", "gradients"]
     if not is_timed(run for row in rows for run in row.group.runs):
         costs.remove("modelled")
     return costs
