@@ -8,7 +8,7 @@ from typing import Any
 from decentral.algorithms import extrapolation
 from decentral.algorithms.base import compressor_of, local_steps_of
 from decentral.algorithms.stability import typical_variance
-from decentral.experiment import Experiment, memory
+from decentral.experiment import Experiment, auto_rounds, memory
 from decentral.loop import Setup
 from decentral.state import Array
 
@@ -17,6 +17,12 @@ LARGEST_VARIANCE = 0.1
 """The relative variance ω of a compressor up to which extrapolation has saved rounds. Four bits stay below it."""
 LARGEST_AUTO_HISTORY = 2**30
 """With "auto", the earlier states of all agents together take at most this many bytes."""
+MOST_PASSES = 8
+"""With extrapolation, further passes over the data in a round gain less than they cost."""
+MOST_SHORTENING = 6
+"""A round that is cut by more than this factor would multiply the rounds."""
+CHEAP_ROUND = 1e6
+"""The samples of an agent's round times the model's size, up to which the local steps take little of its time."""
 
 
 def check(e: Experiment, setup: Setup) -> None:
@@ -49,6 +55,21 @@ def block(e: Experiment, setup: Setup, sizes: Array, restart: int) -> int:
         )
     snapshot_period = getattr(estimator, "every", 1)
     return int(snapshot_period * math.ceil(length / snapshot_period))
+
+
+def shorter_round(e: Experiment, setup: Setup, sizes: Array, restart: int) -> dict[str, Any]:
+    """Return fewer local steps, with their step size and estimator, if they save time in a run that extrapolates. Else nothing."""
+    has_open_round = auto_rounds.chooses_local_steps(e) and e.algorithm.get("step_size", "auto") == "auto"
+    if not has_open_round or not block(e, setup, sizes, restart):
+        return {}
+    samples = int(sizes.max())
+    steps = local_steps_of(setup.method)
+    batch = getattr(setup.oracle.estimator, "batch", samples)
+    enough_samples = max(MOST_PASSES * samples, CHEAP_ROUND / setup.problem.d)
+    fewer = math.ceil(max(enough_samples / batch, steps / MOST_SHORTENING))
+    if fewer >= steps:
+        return {}
+    return {"local_steps": fewer} | {key: setup.parameters[key] for key in ("step_size", "estimator")}
 
 
 def _why_not(e: Experiment, setup: Setup) -> str:

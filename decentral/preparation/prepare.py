@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import numpy as np
 
 from decentral import host, kernels, logs
@@ -281,6 +282,7 @@ def complete(
     restart: int = 0,
     searches: dict[str, Any] | None = None,
     history: Sequence[AttemptEntry] = (),
+    saves_time: bool = False,
 ) -> Setup:
     """Add the starting points, and values in place of "auto". COLLECTIVE.
 
@@ -290,6 +292,7 @@ def complete(
         restart: How often the run has diverged or stalled, and was restarted. Each count selects other step sizes for "auto".
         searches: A dictionary that keeps the results of step-size searches between the restarts.
         history: The earlier attempts of the run.
+        saves_time: Whether a run that extrapolates may take more rounds to save processor time.
     """
     e, ranks, setup = loaded.experiment, loaded.ranks, loaded.setup
     if checkpoint is not None:
@@ -304,7 +307,10 @@ def complete(
         first = checkpoint.first if checkpoint is not None else 0
         _use(setup, resolved, e, first)
         results = _search_results(e, setup.method, loaded.cache, searches)
-        setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart, history)
+        unresolved = Searches(e, setup, loaded.facts, ranks, results)
+        setup = resolve(unresolved, checkpoint, formulas, restart, history)
+        if saves_time and (values := extrapolation.shorter_round(e, setup, loaded.sizes, restart)):
+            setup = resolve(_with_given(unresolved, values), checkpoint, formulas, restart, history)
         setup.extrapolate_every = extrapolation.block(e, setup, loaded.sizes, restart)
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
@@ -319,6 +325,14 @@ def complete(
     _check_device_and_warn(setup, ranks)
     setup.warnings = loaded.warnings + setup.warnings
     return setup
+
+
+def _with_given(searches: Searches, values: dict[str, Any]) -> Searches:
+    """Return the searches as if the table [algorithm] had these values."""
+    e = searches.experiment
+    given = msgspec.structs.replace(e, algorithm=e.algorithm | values)
+    of_method = {key: value for key, value in values.items() if key != "estimator"}
+    return dataclasses.replace(searches.with_values(of_method), experiment=given)
 
 
 def _use(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int) -> None:

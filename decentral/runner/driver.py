@@ -415,7 +415,10 @@ class Driver:
 
     def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""
-        setup = complete(loaded, start, restart=self.restart, searches=self._searches, history=self.history)
+        is_fit = self.refinement is not None
+        setup = complete(
+            loaded, start, restart=self.restart, searches=self._searches, history=self.history, saves_time=is_fit
+        )
         if start is not None:
             setup.first = start.first
             if self.left is not None:

@@ -206,7 +206,8 @@ class Judge:
         if ending.reason.blames_step_sizes:
             ending = self._with_consequence(ending, end)
         with output.overhead.counting("metrics"):
-            final_checks.measure(self.course, ending, end, output.record)
+            if self.refinement is None:  # Nobody reads the record of a fit.
+                final_checks.measure(self.course, ending, end, output.record)
             output.warnings += final_checks.warnings(self.course, ending, end, output.best)
         if output.recorder and not ending.restarts:
             with suppress(OSError, ConfigError):  # The result stands, even if its trace cannot be read.

@@ -1,0 +1,75 @@
+"""What a fit spends: rounds, local steps, passes for its checks, and memory."""
+
+import tracemalloc
+
+import numpy as np
+import pytest
+from sklearn.datasets import load_breast_cancer, load_digits
+
+from decentral.linear_model import LogisticRegression, gossip
+from decentral.problems.linear_models import Logistic
+
+
+@pytest.fixture
+def records(monkeypatch):
+    """The records of the runs behind the fits."""
+    found = []
+    run = gossip.run_for_fit
+
+    def recorded(*arguments):
+        outcome = run(*arguments)
+        found.append(outcome.record)
+        return outcome
+
+    monkeypatch.setattr(gossip, "run_for_fit", recorded)
+    return found
+
+
+def tall_table(rows, columns):
+    rng = np.random.default_rng(0)
+    X = rng.normal(size=(rows, columns))
+    return X, X[:, 0] > rng.logistic(size=rows)
+
+
+def test_extrapolation_saves_rounds(monkeypatch):
+    X, y = load_breast_cancer(return_X_y=True)
+    rounds = LogisticRegression().fit(X, y).n_iter_[0]
+    monkeypatch.setattr("decentral.preparation.extrapolation.ESTIMATORS", ())
+    assert rounds < 0.6 * LogisticRegression().fit(X, y).n_iter_[0]
+
+
+@pytest.mark.filterwarnings("ignore:LogisticRegression has not converged")
+def test_a_costly_round_is_shortened_unless_its_steps_are_given(records):
+    X, y = load_digits(return_X_y=True)
+    LogisticRegression(max_iter=1).fit(X, y)
+    LogisticRegression(max_iter=1, algorithm={"local_steps": 2000}).fit(X, y)
+    chosen, given = (record["parameters"] for record in records)
+    assert chosen["local_steps"] * chosen["estimator"]["batch"] == 8 * 450  # the rows of an agent
+    assert given["local_steps"] == 2000
+
+
+def test_the_target_is_checked_in_a_few_passes(monkeypatch):
+    points = []
+    evaluate = Logistic.evaluate
+
+    def counted(self, x, *arguments, **keys):
+        points.append(len(x))
+        return evaluate(self, x, *arguments, **keys)
+
+    monkeypatch.setattr(Logistic, "evaluate", counted)
+    LogisticRegression().fit(*tall_table(20_000, 10))
+    assert 0 < sum(points) <= 4
+
+
+@pytest.mark.parametrize(("algorithm", "copies"), [("lt-admm-cc", 1), ("newton", 0)])
+def test_only_gossip_copies_the_rows(algorithm, copies, monkeypatch):
+    monkeypatch.setattr("decentral.autotune.constants.MAX_DATA_ENTRIES", 200_000)  # the sample for the step sizes
+    X, y = tall_table(50_000, 100)
+    model = LogisticRegression(algorithm=algorithm).fit(X[:500], y[:500])
+    tracemalloc.start()
+    try:
+        model.fit(X, y)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < (copies + 0.5) * X.nbytes
