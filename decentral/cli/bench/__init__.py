@@ -6,6 +6,7 @@ decentral bench kernels     compressors against an array copy and against librar
 decentral bench auto        quality of the choice of compressor = "auto"
 decentral bench steps       quality of "auto" step sizes; needs several minutes, e.g. --seconds 300
 decentral bench local       a local SAGA step against scikit-learn's, on data of four common shapes
+decentral bench fit         LogisticRegression with LT-ADMM-CC and with Newton steps against L-BFGS; also on ranks
 decentral launch -n 8 bench exchange    an exchange on a ring against plain MPI calls
 decentral launch -n 4 bench ddp         a training step against DistributedDataParallel and its hooks
 """
@@ -33,7 +34,7 @@ from decentral.errors import ConfigError, install_command
 from decentral.host import keep_freed_memory
 from decentral.neighborhood import launched
 
-WHAT = ("rounds", "target", "kernels", "auto", "steps", "local", "exchange", "ddp")
+WHAT = ("rounds", "target", "kernels", "auto", "steps", "local", "fit", "exchange", "ddp")
 LEAST = 1000
 """The smallest --size. The sparsest top-k of `bench kernels` keeps a thousandth of the entries."""
 SECONDS, STEPS = 0.5, 15
@@ -91,7 +92,7 @@ def rows(what: str, seconds: float, size: int) -> list[dict[str, Any]]:
     """Run a benchmark and return its rows, which only rank 0 gets. Raise ConfigError if the number of ranks does not suit it."""
     if what == "exchange" and launched() < 2:
         raise ConfigError("bench exchange needs 2 ranks or more: run decentral launch -n 8 bench exchange")
-    if what != "exchange" and launched() > 1:
+    if what not in ("exchange", "fit") and launched() > 1:
         raise ConfigError(f"bench {what} runs in one process: start it without decentral launch, mpirun or srun")
     keep_freed_memory()  # as a run does
     with threadpool_limits(1):

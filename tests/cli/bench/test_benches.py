@@ -200,3 +200,13 @@ def test_the_baseline_of_exchange_computes_d_psgd() -> None:
     hood.close()
     assert state.x.any()
     np.testing.assert_allclose(inspect.getclosurevars(by_hand).nonlocals["x"], state.x[0], rtol=1e-9, atol=1e-15)
+
+
+def test_fit(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    X, y = pytest.importorskip("sklearn.datasets").load_digits(return_X_y=True)
+    monkeypatch.setattr("sklearn.datasets.load_digits", lambda return_X_y: (X[:300, 20:24], y[:300]))
+    monkeypatch.setattr("decentral.cli.bench.fit.SHAPES", ((2000, 5, 2), (2000, 5, 3)))
+    assert bench.main(["fit", "--seconds", "0.001", "--json"]) == 0
+    rows = json.loads(capsys.readouterr().out)["rows"]
+    assert [row["algorithm"] for row in rows] == ["newton", "lt-admm-cc"] * 3
+    assert all(row["coefficients apart"] < 1e-3 and row["seconds"] > 0 for row in rows)
