@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
 
 import numpy as np
 
@@ -109,7 +110,7 @@ def _data(runs: Sequence[Run]) -> Iterator[str]:
     if not runs:
         return
     data_sets = []
-    for name, same in _by(runs, lambda run: run.run_record.data.name).items():
+    for name, same in _by(runs, _data_name).items():
         facts = [run.run_record.data for run in same]
         details = [
             _amount((data.rows or None for data in facts), "training sample"),
@@ -118,7 +119,7 @@ def _data(runs: Sequence[Run]) -> Iterator[str]:
         ]
         if any(data.scale in SCALINGS for data in facts):
             details.append(_series((SCALINGS.get(data.scale or "", "not scaled") for data in facts), "or"))
-        data_sets.append(_with_details("that of the task" if name == "task" else name, details))
+        data_sets.append(_with_details(name, details))
     yield f"The data set is {_series(data_sets, 'or')}."
     partitions = []
     for split, same in _by(runs, lambda run: run.run_record.data.split).items():
@@ -129,6 +130,13 @@ def _data(runs: Sequence[Run]) -> Iterator[str]:
         partitions.append(_with_details(PARTITIONS.get(name, name), [parameters, sizes and f"{sizes} per agent"]))
     if any(partitions):
         yield f"The training samples are divided {_series(partitions, 'or')}."
+
+
+def _data_name(run: Run) -> str:
+    name = run.run_record.data.name
+    if name == "file" and (path := run.settings.get("data.path")):
+        return Path(str(path)).name
+    return "that of the task" if name == "task" else name
 
 
 def _graphs(runs: Sequence[Run]) -> Iterator[str]:

@@ -174,6 +174,13 @@ def test_the_paragraph_tells_the_methods_apart(study):
     assert "for LEAD and CEDAS; SAGA gradients (batch size 8) with 5 local steps per round for COLD." in text
 
 
+def test_the_paragraph_names_the_file_of_the_data(study):
+    run = study[0]
+    config = run.config.replace("[data]\n", "[data]\npath = 'tables/wards.csv'\n")
+    run = replace(run, config=config, record=run.record | {"data": run.record["data"] | {"name": "file"}})
+    assert "The data set is wards.csv (569 " in paragraph(compared(run))
+
+
 def test_the_text_of_users_stays_text_in_the_paragraph(study):
     run = study[0]
     run = replace(run, config=run.config.replace("[graph]\n", "[graph]\nlabel = '<b>50% & \\input{x}_$'\n"))
