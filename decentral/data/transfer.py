@@ -39,7 +39,9 @@ def transfer(url: str, target: Path, largest: int) -> None:
     import requests
 
     certificates = ssl.get_default_verify_paths().cafile or True
-    get = pooch.HTTPDownloader(chunk_size=1 << 16, timeout=SILENCE, headers=HEADERS, verify=certificates)
+    responses: list[requests.Response] = []  # pooch leaves the connection of a failed download open.
+    hooks = {"response": lambda response, **_: responses.append(response)}
+    get = pooch.HTTPDownloader(chunk_size=1 << 16, timeout=SILENCE, headers=HEADERS, verify=certificates, hooks=hooks)
 
     def attempt(address: str, temporary: str, owner: pooch.Pooch) -> None:
         try:
@@ -60,6 +62,8 @@ def transfer(url: str, target: Path, largest: int) -> None:
         raise UnreachableError(f"{url} broke off in each of {1 + RETRIES} attempts") from error
     finally:
         logger.setLevel(level)
+        for response in responses:
+            response.close()
 
 
 def is_web_page(start: bytes) -> bool:
@@ -94,7 +98,6 @@ def _unreachable(url: str, error: Exception) -> UnreachableError:
     """Name the status of a response, or else the first cause of an error."""
     response = getattr(error, "response", None)
     if response is not None and not response.ok:
-        response.close()
         kind = MissingFileError if response.status_code in MISSING else UnreachableError
         return kind(f"{url} gives HTTP {response.status_code} ({response.reason})")
     cause: BaseException = error

@@ -33,7 +33,7 @@ KEYS = [
     {"network.sleep": 0.2},
     {"algorithm.compressor": "quantize:6"},
     {"algorithm.local_steps": 3},
-    {"data.weighting": "samples"},
+    {"data.weighting": "equal"},
     {"algorithm.estimator": {"name": "saga", "batch": 3}},
 ]
 rng = np.random.default_rng(7)
@@ -41,11 +41,15 @@ AGENT = np.repeat(range(len(SIZES)), SIZES)
 X = np.column_stack([np.ones(len(AGENT)), rng.uniform(-1, 1, len(AGENT))])
 Y = 3.0 * AGENT + X[:, 1] + rng.normal(size=len(AGENT))
 START = rng.normal(size=(len(SIZES), 2)) + 10 * np.eye(len(SIZES), 2)
-REGRESSION = {"problem": {"name": "least-squares", "l2": 0.0}, "data": {"X": X, "y": Y, "agent": AGENT}, "x0": 1.5}
+REGRESSION = {
+    "problem": {"name": "least-squares", "l2": 0.0},
+    "data": {"X": X, "y": Y, "agent": AGENT, "intercept": False},
+    "x0": 1.5,
+}
 
 
 def optimum(keys):
-    weights = np.ones(len(Y)) if "data.weighting" in keys else 1 / np.array(SIZES)[AGENT]
+    weights = 1 / np.array(SIZES)[AGENT] if "data.weighting" in keys or "published" in keys else np.ones(len(Y))
     return np.linalg.solve(X.T @ (weights[:, None] * X), X.T @ (weights * Y))
 
 
@@ -113,7 +117,7 @@ def test_consensus_keeps_the_mean_of_the_starts_or_says_that_it_does_not(folder,
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("weighting", "clients", "method"),
-    covering([{}, {"data.weighting": "samples"}], [1, 3, 0], ["fedavg", "fedprox", "ef", "scaffold"]),
+    covering([{}, {"data.weighting": "equal"}], [1, 3, 0], ["fedavg", "fedprox", "ef", "scaffold"]),
 )
 def test_sampled_clients_circle_the_optimum(folder, method, clients, weighting):
     """The two objectives have optima 2.3 apart. The mean of these rounds has a standard deviation below 0.1."""

@@ -39,7 +39,9 @@ def set_up(method, **keys):
     rng = np.random.default_rng(0)
     X = rng.normal(size=(4 * AGENTS, D)) * np.exp(rng.normal(size=D)) / 30
     data = {"X": X, "y": 5 * rng.normal(size=len(X)), "agent": np.repeat(range(AGENTS), 4)}
-    experiment = decentral.configure(algorithm=MEAN | method, agents=AGENTS, problem="least-squares", data=data, **keys)
+    data["intercept"] = False
+    problem = {"name": "least-squares", "l2": 0.1, "precondition": False}
+    experiment = decentral.configure(algorithm=MEAN | method, agents=AGENTS, problem=problem, data=data, **keys)
     return decentral.setup(experiment, optimum=False)
 
 
@@ -128,6 +130,7 @@ def test_the_mean_of_the_dual_variables_is_the_residual_while_the_gains_change(k
 def test_it_reaches_the_optimum_of_weighted_agents(weighting, optimum):
     agent = np.repeat(range(3), [4, 4, 32])
     data = {"X": np.ones((40, 1)), "y": agent + np.resize([0.3, -0.3], 40), "agent": agent, "weighting": weighting}
+    data["intercept"] = False
     method = MEAN | {"step_size": 0.03, "weight_decay": 0, "delay": True, "estimator": {"name": "sgd", "batch": 2}}
     keys = {"problem": {"name": "least-squares", "l2": 0}, "rounds": 800, "schedule": {"cosine": "100%"}}
     setup = decentral.setup(decentral.configure(algorithm=method, data=data, agents=3, **keys))
