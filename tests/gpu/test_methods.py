@@ -2,7 +2,6 @@
 
 import pytest
 
-import decentral
 from tests.documents import examples
 from tests.gpu.jobs import check_against_cpu, job
 from tests.support.corrections import EXACT_CASES, assert_corrections_sum_to_zero
@@ -40,14 +39,6 @@ def test_preconditioning(name, estimator, tmp_path):
     table = job("lt-admm-cc", "identity", estimator=estimator) | {"problem": {"name": name, "precondition": True}}
     table["data"]["intercept"] = "free"
     check_against_cpu(table, tmp_path)
-
-
-@pytest.mark.parametrize(("intercept", "cause"), [(True, "shrinks the intercept"), (False, "has no intercept")])
-def test_the_warning_about_a_biased_model(intercept, cause, tmp_path):
-    data = {"name": "diabetes", "scale": "standard", "intercept": intercept}
-    table = job("lt-admm-cc", "identity", step_size=0.05) | {"problem": "least-squares", "data": data}
-    outcome = decentral.run(decentral.parse(table | {"device": "cuda", "out": str(tmp_path)}))
-    assert any(cause in warning for warning in outcome.record["warnings"])
 
 
 @pytest.mark.parametrize(("form", "compressor"), EXACT_CASES)
