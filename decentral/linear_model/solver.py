@@ -44,7 +44,7 @@ class Criterion:
     """When a fit has converged: its gradient norm is at most `tol`, and its coefficients are accurate.
 
     Attributes:
-        error: The relative error of the coefficients at the last point that `is_met` has examined.
+        error: The relative error of the coefficients at the last point that was examined.
     """
 
     def __init__(self, objective: Objective, tol: float, most_rounds: int):
@@ -68,18 +68,24 @@ class Criterion:
             return None
         return max(norm * MARGIN * self.accuracy / self.error, ROUNDING / 2) ** 2
 
-    def shortfall(self, result: gossip.Result) -> str:
-        """Return why the last point that was examined has not converged, or ""."""
+    def shortfall(self, x: Array, result: gossip.Result) -> str:
+        """Return why the final point has not converged, or "". COLLECTIVE.
+
+        If rounding has ended the fit short of `tol`, accurate coefficients are enough.
+        """
+        has_rounds_left = result.rounds < self.most_rounds
+        if self.error > self.accuracy and (has_rounds_left or result.gradient_norm <= self.tol):
+            self.error = self.objective.error(x, result.gradient_norm, self.accuracy)
         if self.error <= self.accuracy:
             return ""
-        finding = f"the gradient norm is {result.gradient_norm:.1e}, and tol = {self.tol:g}"
-        remedy = "increase tol"
+        if has_rounds_left:
+            return f"it has stalled, and {self._inaccuracy()}. Strengthen the penalty"
         if result.gradient_norm <= self.tol:
-            finding = f"the coefficients are about {self.error:.2%} from the optimum"
-            remedy = "strengthen the penalty"
-        if result.rounds >= self.most_rounds:
-            return f"{finding}. Increase max_iter, or {remedy}"
-        return f"{finding}. More rounds would not help: {remedy}"
+            return f"{self._inaccuracy()}. Increase max_iter, or strengthen the penalty"
+        return f"the gradient norm is {result.gradient_norm:.1e}, and tol = {self.tol:g}. Increase max_iter or tol"
+
+    def _inaccuracy(self) -> str:
+        return f"the coefficients are about {self.error:.2%} from the optimum"
 
 
 def by_newton(criterion: Criterion, outputs: int) -> Solution:
@@ -91,7 +97,7 @@ def by_newton(criterion: Criterion, outputs: int) -> Solution:
         if criterion.is_met(point.x, point.gradient_norm) or steps == criterion.most_rounds:
             break
     model = objective.ranks.share(lambda: objective.model(point.x))
-    return _solution(criterion, gossip.Result(model, steps, point.gradient_norm))
+    return _solution(criterion, point.x, gossip.Result(model, steps, point.gradient_norm))
 
 
 def by_gossip(criterion: Criterion, rows: Rows, keys: dict[str, Any], is_wide: bool) -> Solution:
@@ -100,14 +106,12 @@ def by_gossip(criterion: Criterion, rows: Rows, keys: dict[str, Any], is_wide: b
     fit = ForFit(objective.coordinates, criterion.lower_target)
     target = criterion.tol * WIDE_TOLERANCE if is_wide else criterion.tol
     result = gossip.run(rows, keys | {"max_rounds": criterion.most_rounds}, fit, target, objective.ranks)
-    if criterion.error > criterion.accuracy:  # The run has ended short of its last target.
-        criterion.is_met(objective.coordinates.from_original(result.model).ravel(), result.gradient_norm)
-    return _solution(criterion, result)
+    return _solution(criterion, objective.coordinates.from_original(result.model).ravel(), result)
 
 
-def _solution(criterion: Criterion, result: gossip.Result) -> Solution:
+def _solution(criterion: Criterion, x: Array, result: gossip.Result) -> Solution:
     objective = criterion.objective
     intercept = np.zeros(len(result.model))
     if objective.has_intercept:
         intercept = result.model[:, -1]
-    return Solution(result.model[:, : objective.loss.columns], intercept, result.rounds, criterion.shortfall(result))
+    return Solution(result.model[:, : objective.loss.columns], intercept, result.rounds, criterion.shortfall(x, result))

@@ -25,7 +25,7 @@ def error_of(coef, right):
 
 @both_algorithms
 @pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
-@pytest.mark.parametrize("span", [1e8, 1e10])
+@pytest.mark.parametrize("span", [1e8, 1e11])
 def test_start_and_end_times_keep_their_difference(algorithm, stored, span):
     rng = np.random.default_rng(0)
     start = 1.6e9 + rng.uniform(0, span, 600).round()
@@ -83,3 +83,10 @@ def test_coefficients_that_are_zero_give_no_warning(algorithm):
     X = np.tile([[0.0, 0], [0, 1], [1, 0], [1, 1]], (10, 1))
     model = LogisticRegression(algorithm=algorithm).fit(X, np.tile([0, 1, 1, 0], 10))
     assert np.abs(model.coef_).max() < 1e-9
+
+
+@both_algorithms
+def test_a_tolerance_below_rounding_gives_no_warning(algorithm):
+    rng = np.random.default_rng(0)
+    X, y = rng.normal(size=(100, 3)), rng.normal(size=100)
+    assert error_of(Ridge(algorithm=algorithm, tol=0).fit(X, y).coef_, exact_ridge(X, y)) < 1e-12

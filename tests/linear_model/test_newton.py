@@ -42,8 +42,3 @@ def test_weighted_rows_in_several_blocks(stored, classes, monkeypatch):
 def test_max_iter_counts_steps():
     with pytest.warns(ConvergenceWarning, match="after 2 rounds.*Increase max_iter"):
         assert LogisticRegression(algorithm="newton", max_iter=2).fit(*patients(300)).n_iter_.tolist() == [2]
-
-
-def test_a_tolerance_below_rounding_does_not_ask_for_more_steps():
-    with pytest.warns(ConvergenceWarning, match="More rounds would not help: increase tol"):
-        LogisticRegression(algorithm="newton", tol=0).fit(*patients(300))
