@@ -46,9 +46,9 @@ def group_of(blocks: Blocks, fewest_rows: int) -> Group | None:
     def counting() -> Iterable[Array]:
         return (_selected(block, roots[:, 0] > 0) for block, roots in blocks() if roots.any())
 
-    ranges = [(block.min(axis=0), block.max(axis=0)) for block in counting()]
-    if not ranges:
+    if not _may_have_rare_value(counting(), fewest_rows):
         return None
+    ranges = [(block.min(axis=0), block.max(axis=0)) for block in counting()]
     low = np.min([own for own, _ in ranges], axis=0)
     high = np.max([own for _, own in ranges], axis=0)
     candidates = np.stack([low, high, np.zeros_like(low)])  # for the value that nearly all rows of a column have
@@ -69,6 +69,25 @@ def group_of(blocks: Blocks, fewest_rows: int) -> Group | None:
     rows[np.flatnonzero(~rows & (weights > 0))[:lacking]] = True
     has_two_values = others[0] + others[1] == count
     return _with_moments(blocks, rows, is_rare | has_two_values, weights)
+
+
+def _may_have_rare_value(blocks: Iterable[Array], fewest_rows: int) -> bool:
+    """Rule out the usual table quickly. A column drops out once `fewest_rows` rows differ from its most common value.
+
+    If fewer differ, that value is the median of any 2 · `fewest_rows` rows.
+    """
+    blocks = iter(blocks)
+    first = next(blocks, None)
+    if first is None:
+        return False
+    if len(first) < 2 * fewest_rows:
+        return True
+    usual = np.median(first[: 2 * fewest_rows], axis=0)
+    others = np.count_nonzero(first != usual, axis=0)
+    for block in blocks:
+        columns = np.flatnonzero(others < fewest_rows)
+        others[columns] += np.count_nonzero(block[:, columns] != usual[columns], axis=0)
+    return bool(((others > 0) & (others < fewest_rows)).any())
 
 
 def _selected(block: Array, mask: Array) -> Array:
