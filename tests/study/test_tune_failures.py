@@ -160,7 +160,8 @@ def test_a_tuned_study_knows_its_goal_and_keys(command: Command) -> None:
     expected = Tuned("consensus", ("algorithm.step_size", "graph.weights"))
     folder = Path("results/s-tuned-consensus-weights")
     moved = folder.rename("results/moved")
-    assert how_tuned(read_runs(moved)[0]) == expected
+    tuned = how_tuned(read_runs(moved)[0])
+    assert (tuned.goal, tuned.keys, tuned.trials) == (expected.goal, expected.keys, 2)
     moved.rename(folder)
     (folder / "study.json").write_text('{"format": 1}')  # as earlier releases wrote it
     assert how_tuned(read_runs(folder)[0]) == expected
