@@ -144,5 +144,5 @@ def _read_result(outcome: Outcome, has_intercept: bool) -> dict[str, Any]:
     model = np.atleast_2d(found.coef)
     if has_intercept:
         model = np.column_stack([model, np.atleast_1d(found.intercept)])
-    rounds = sum(attempt.round for attempt in outcome.run_record.attempts)  # max_rounds limits this sum.
+    rounds = sum(attempt.round or 0 for attempt in outcome.run_record.attempts)  # max_rounds limits this sum.
     return vars(Result(model, rounds, math.sqrt(outcome.row[GRADIENT])))
