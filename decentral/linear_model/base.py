@@ -16,7 +16,7 @@ import numpy as np
 
 from decentral import algorithms, logs
 from decentral.data import agreement, typed_columns
-from decentral.errors import EstimatorError, RunWarning, counted
+from decentral.errors import EstimatorError, RunWarning, counted, nearest
 from decentral.experiment.graphs import topologies
 from decentral.linear_model import callers, communicators, copies, frames, messages, pooling, samples, solver
 from decentral.linear_model.objective import Objective
@@ -30,7 +30,6 @@ from decentral.state import Array
 AGENTS = 4
 """The size of a graph without one, such as "ring", in a single process."""
 COMPRESSOR = "quantize:8"
-FEWEST_ROWS = 3
 TOLERANCE = 1e-7
 NEWTON = "newton"
 MAX_ROUNDS = 10_000
@@ -234,7 +233,10 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         if not isinstance(given, dict):
             given = {"name": given}
         table: dict[str, Any] = {"name": "lt-admm-cc", "estimator": "saga"} | given
-        keys = {field.name for field in fields(algorithms.load(str(table["name"])))}
+        name = str(table["name"])
+        if ":" not in name and nearest(name, [NEWTON]):  # With a colon, it names a user's class.
+            raise EstimatorError(f'algorithm = {self.algorithm!r}: for Newton\'s method, give "{NEWTON}"')
+        keys = {field.name for field in fields(algorithms.load(name))}
         if "compressor" in keys or self.compressor != COMPRESSOR:
             table.setdefault("compressor", self.compressor)
         return table

@@ -8,9 +8,10 @@ from typing import Any, Self
 
 import numpy as np
 
+from decentral.data.sites import FEWEST_ROWS
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
-from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, Fit, LinearEstimator
+from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, Fit, LinearEstimator
 from decentral.linear_model.classes import weighted_classes
 from decentral.linear_model.pooling import Share
 from decentral.linear_model.rows import Rows

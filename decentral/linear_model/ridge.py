@@ -8,9 +8,10 @@ from typing import Any, Self
 
 import numpy as np
 
+from decentral.data.sites import FEWEST_ROWS
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
-from decentral.linear_model.base import COMPRESSOR, FEWEST_ROWS, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
 from decentral.linear_model.rows import Rows
 from decentral.linear_model.scikit_learn import RegressorMixin
 from decentral.state import Array

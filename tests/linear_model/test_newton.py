@@ -42,3 +42,9 @@ def test_weighted_rows_in_several_blocks(stored, classes, monkeypatch):
 def test_max_iter_counts_steps():
     with pytest.warns(ConvergenceWarning, match="after 2 rounds.*Increase max_iter"):
         assert LogisticRegression(algorithm="newton", max_iter=2).fit(*patients(300)).n_iter_.tolist() == [2]
+
+
+@pytest.mark.parametrize("algorithm", ["Newton", "newtn", "newton-cg", {"name": "newton", "step_size": 1}])
+def test_a_similar_name_gets_the_right_one(algorithm):
+    with pytest.raises(ValueError, match='give "newton"'):
+        Ridge(algorithm=algorithm).fit(np.eye(8), np.arange(8))
