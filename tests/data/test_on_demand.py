@@ -174,7 +174,7 @@ def test_only_rank_zero_hashes_and_needs_the_file(is_shared, monkeypatch):
 
 
 @pytest.mark.mpi
-def test_the_search_leaves_the_samples_on_their_ranks(tmp_path, monkeypatch):
+def test_the_search_reads_only_a_subsample_of_a_mapped_file(tmp_path, monkeypatch):
     from decentral.autotune import restarts, surrogate
     from decentral.neighborhood.ranks import Ranks
 
