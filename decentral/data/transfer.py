@@ -18,7 +18,7 @@ SILENCE = 15.0
 PROGRESS = 5.0
 """Seconds between progress messages."""
 RETRIES = 2
-"""How often a download that broke off begins again."""
+"""How often an interrupted download restarts."""
 MISSING = (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN)  # S3 answers 403 for a missing file
 HEADERS = {"User-Agent": "decentral", "Accept-Encoding": "identity"}
 

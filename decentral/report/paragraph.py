@@ -19,7 +19,8 @@ from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.differences import ABSENT, STEP, TUNED, chosen_by
 from decentral.report.wording import HOW_COUNTED, metric_in_words, target_in_words
 
-MOST = 12  # things that a sentence names; it counts the others
+MOST_NAMED = 12
+"""A longer series ends with the number of its other items."""
 SCALINGS = {
     "standard": "scaled to mean 0 and variance 1",
     "unit": "scaled to norm 1 in each sample",
@@ -66,8 +67,8 @@ def paragraph(comparison: Comparison) -> str:
 def _series(texts: Iterable[str], last: str = "and") -> str:
     """Join the distinct texts as in "A, B and C"."""
     items = [text for text in dict.fromkeys(texts) if text]
-    if len(items) > MOST:
-        items = [*items[: MOST - 1], f"{len(items) - MOST + 1} more"]
+    if len(items) > MOST_NAMED:
+        items = [*items[: MOST_NAMED - 1], f"{len(items) - MOST_NAMED + 1} more"]
     if len(items) < 2:
         return "".join(items)
     return f"{', '.join(items[:-1])} {last} {items[-1]}"
@@ -167,7 +168,7 @@ def _graph(runs: Sequence[Run]) -> str:
     if runs[0].settings.get("graph.label") and not str(runs[0].settings.get("graph.topology")).startswith("file:"):
         details.append(_family(runs[0]))
     if len({graph.name for graph in facts}) > 1:
-        details.append("drawn anew for each seed")
+        details.append("a new one for each seed")
     if facts[0].messages is not None:
         details.append("time-varying")
     details += [_amount((graph.agents for graph in facts), "agent"), _amount((graph.edges for graph in facts), "edge")]

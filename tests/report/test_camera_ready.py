@@ -147,7 +147,7 @@ def test_the_paragraph_has_the_numbers_of_the_runs(study):
         "breast-cancer (569 training samples, 30 features, scaled to mean 0 and variance 1)",
         "in the order of their labels (71 to 72 per agent)",
         "complete:8 (8 agents, 28 edges, spectral gap 1)",
-        f"{RANDOM} (drawn anew for each seed, 8 agents, {edges} edges, spectral gap {gaps})",
+        f"{RANDOM} (a new one for each seed, 8 agents, {edges} edges, spectral gap {gaps})",
         "We compare LEAD, CEDAS and COLD (reconstructed).",
         "Messages are compressed by quantize (bits=4, ",
         "The step sizes are fixed in advance.",
