@@ -285,7 +285,7 @@ class LinearModel(Problem):
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
         t, b = X @ points.T, y[:, None]
-        wrong = (t * b <= 0).sum(axis=0) if self.targets == "signs" else np.zeros(len(points))
+        wrong = misclassified(t, b).sum(axis=0) if self.targets == "signs" else np.zeros(len(points))
         return np.stack((self.loss(t, b).sum(axis=0), wrong), axis=1)
 
     def hessian(self, point: Array) -> Array:
@@ -333,6 +333,11 @@ class LinearModel(Problem):
         return A.T @ A  # BLAS needs half the work for a symmetric product.
 
 
+def misclassified(scores: Array, signs: Array) -> Array:
+    """Whether each score predicts the wrong sign. A score of 0 predicts the first class, as `predict` does."""
+    return (scores > 0) != (signs > 0)
+
+
 def sigmoid_of_minus(t: Array) -> Array:
     """1/(1 + exp(t)), without overflow warnings; exp(t) = inf gives the right 0."""
     with np.errstate(over="ignore"):
@@ -376,7 +381,7 @@ class Logistic(LinearModel):
         return loss, t
 
     def error_rate(self, points: Array) -> Array:
-        return self._sample_weights() @ (self._logits(points) * self.y[:, None] <= 0)
+        return self._sample_weights() @ misclassified(self._logits(points), self.y[:, None])
 
     def curvature(self, t: Array, b: Array) -> Array:
         s = sigmoid_of_minus(b * t)
