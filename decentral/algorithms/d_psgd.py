@@ -56,6 +56,11 @@ class State:
     memory: Memory | None
 
 
+def _has_stability_limit(facts: Facts) -> bool:
+    """A sequence of matrices can average exactly although their mean has an eigenvalue below −1, which then says nothing."""
+    return facts.lambda_min > -1
+
+
 @dataclass(frozen=True)
 class DPSGD(Algorithm):
     """D-PSGD: each agent averages with its neighbors, and subtracts its gradient (combine then adapt)."""
@@ -79,12 +84,14 @@ class DPSGD(Algorithm):
         check_non_negative(self, "decay")
 
     def tuned(self, facts: Facts) -> DPSGD:
-        stable = 0.9 * (1 + facts.lambda_min) / facts.L
-        return replace(
-            self, step_size=auto(self.step_size, min(0.3 * facts.step, stable)), mixing_step=auto(self.mixing_step, 1.0)
-        )
+        step_size = 0.3 * facts.step
+        if _has_stability_limit(facts):
+            step_size = min(step_size, 0.9 * (1 + facts.lambda_min) / facts.L)
+        return replace(self, step_size=auto(self.step_size, step_size), mixing_step=auto(self.mixing_step, 1.0))
 
     def check(self, facts: Facts) -> list[str]:
+        if not _has_stability_limit(facts):
+            return []
         if warnings := warn_mixing_step(self, 2 / facts.beta_w):
             return warnings
         limit = (1 + facts.lambda_min_at(self.mixing_step)) / facts.L

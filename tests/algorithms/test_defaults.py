@@ -90,3 +90,13 @@ def test_optional_fields() -> None:
     assert compressor_of(plain) is PLAIN and compressor_of(full).name == "scaled-sign"
     assert (local_steps_of(plain), local_steps_of(full)) == (1, 3)
     assert is_auto(plain, "step_size") and not is_auto(plain, "decay") and not is_auto(plain, "mixing_step")
+
+
+def test_d_psgd_averages_on_matrices_whose_mean_has_an_eigenvalue_below_minus_one(tmp_path):
+    laplacian = 2 * np.eye(6) - np.roll(np.eye(6), 1, 0) - np.roll(np.eye(6), -1, 0)
+    matrices = [np.eye(6) - laplacian / value for value in (4, 3, 1)]
+    x0 = np.arange(6.0)[:, None] ** 2
+    job = {"graph": matrices, "problem": {"name": "consensus", "d": 1}, "x0": x0, "rounds": 3, "out": tmp_path}
+    outcome = decentral.run(decentral.configure(algorithm="d-psgd", **job))
+    assert outcome.parameters["step_size"] > 0
+    assert np.allclose(outcome.x, x0.mean(), rtol=0, atol=1e-9)
