@@ -1,15 +1,59 @@
-"""The methods, one file per paper. `load` finds one by name or by the path of a user's own class."""
+"""The methods, one file per paper. Their classes, such as `LTADMMCC`, are attributes of this package.
+
+`load` finds one by name or by the path of a user's own class.
+"""
 
 from __future__ import annotations
 
 import dataclasses
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from decentral.algorithms import reserved
 from decentral.algorithms.base import with_defaults
 from decentral.compressors import build as build_compressor
 from decentral.errors import ConfigError
 from decentral.registry import Registry, construct
+
+if TYPE_CHECKING:
+    from decentral.algorithms.all_reduce import AllReduce
+    from decentral.algorithms.beer import BEER
+    from decentral.algorithms.cedas import CEDAS
+    from decentral.algorithms.choco_sgd import ChocoSGD
+    from decentral.algorithms.cold import COLD, DynaCOLD
+    from decentral.algorithms.d_psgd import ATC, DPSGD
+    from decentral.algorithms.deep_squeeze import DeepSqueeze
+    from decentral.algorithms.diloco import DiLoCo
+    from decentral.algorithms.dpdc import DPDC, DPDC2, DPDC3
+    from decentral.algorithms.ef_bv import DIANA, EF21, EFBV
+    from decentral.algorithms.exact_diffusion import D2, NIDS, ExactDiffusion
+    from decentral.algorithms.extra import EXTRA
+    from decentral.algorithms.fed_avg import FedAvg, FedProx
+    from decentral.algorithms.fed_com_loc import FedComLoc
+    from decentral.algorithms.fed_p3 import FedP3
+    from decentral.algorithms.gossip_adamw import GossipAdamW
+    from decentral.algorithms.isolated import NoCommunication
+    from decentral.algorithms.k_gt import KGT
+    from decentral.algorithms.kta import KTA
+    from decentral.algorithms.lead import LEAD
+    from decentral.algorithms.led import LED
+    from decentral.algorithms.lt_admm import LTADMM
+    from decentral.algorithms.lt_admm_cc import LTADMMCC
+    from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
+    from decentral.algorithms.momentum_tracking import MomentumTracking
+    from decentral.algorithms.noloco import NoLoCo
+    from decentral.algorithms.pairs import Pairs
+    from decentral.algorithms.power_gossip import PowerGossip
+    from decentral.algorithms.primal_dual import PrimalDual
+    from decentral.algorithms.prox_skip import ProxSkip
+    from decentral.algorithms.quasi_global import QuasiGlobalMomentum
+    from decentral.algorithms.relay_sgd import RelaySGD
+    from decentral.algorithms.sa_pef import EF, SAPEF
+    from decentral.algorithms.scafflix import Scafflix
+    from decentral.algorithms.scaffnew import Scaffnew
+    from decentral.algorithms.scaffold import Scaffold
+    from decentral.algorithms.sparse_loco import SparseLoCo
+    from decentral.algorithms.sppm_as import SPPMAS
+    from decentral.algorithms.tracking import ATCTracking, DIGing
 
 _REGISTRY = Registry("algorithm", "algorithm.name", {
     "lt-admm-cc": "lt_admm_cc:LTADMMCC",
@@ -91,11 +135,8 @@ def build(table: dict[str, Any]) -> Any:
     table = dict(table)
     method = load(table.pop("name", "lt-admm-cc"))
     compressor = table.pop("compressor", None)
-    if (
-        method.name in ("d-psgd", "atc", "no-communication")
-        and "local_steps" in table
-        and "local_steps" not in method.__dataclass_fields__
-    ):
+    lacks_local_steps = "local_steps" in table and "local_steps" not in method.__dataclass_fields__
+    if lacks_local_steps and issubclass(method, load("d-psgd") | load("no-communication")):
         raise ConfigError(
             f"{method.label} has no key local_steps. A local optimizer takes them: set algorithm.estimator = "
             '{ name = "momentum", momentum = 0, steps = 5, step_size = 0.1 }, with your own steps and step size'
@@ -105,11 +146,27 @@ def build(table: dict[str, Any]) -> Any:
         return built
     if "compressor" not in {f.name for f in dataclasses.fields(built)}:
         names = ", ".join(n for n in NAMES if "compressor" in {f.name for f in dataclasses.fields(load(n))})
-        sends = "has its own encoding" if method.name == "pairs" else "sends uncompressed vectors"
-        if method.name == "no-communication":
+        sends = "has its own encoding" if issubclass(method, load("pairs")) else "sends uncompressed vectors"
+        if issubclass(method, load("no-communication")):
             sends = "has no messages"
         raise ConfigError(f"{method.label} {sends}; algorithm.compressor is for: {names}")
     return dataclasses.replace(built, compressor=build_compressor(compressor))
 
 
-__all__ = ["NAMES", "build", "load"]
+def __getattr__(name: str) -> Any:
+    """Import the class of a method on first use."""
+    return _REGISTRY.attribute(name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+__all__ = [
+    "ATC", "ATCTracking", "AllReduce", "BEER", "CEDAS", "COLD", "ChocoSGD", "D2", "DIANA", "DIGing", "DPDC",
+    "DPDC2", "DPDC3", "DPSGD", "DeepSqueeze", "DiLoCo", "DynaCOLD", "EF", "EF21", "EFBV", "EXTRA", "ExactDiffusion",
+    "FedAvg", "FedComLoc", "FedP3", "FedProx", "GossipAdamW", "KGT", "KTA", "LEAD", "LED", "LTADMM", "LTADMMCC",
+    "LTADMMCCInner", "MomentumTracking", "NAMES", "NIDS", "NoCommunication", "NoLoCo", "Pairs", "PowerGossip",
+    "PrimalDual", "ProxSkip", "QuasiGlobalMomentum", "RelaySGD", "SAPEF", "SPPMAS", "Scafflix", "Scaffnew",
+    "Scaffold", "SparseLoCo", "build", "load",
+]  # fmt: skip

@@ -6,14 +6,13 @@ from typing import Any
 
 from decentral import algorithms
 from decentral.algorithms.checks import declared
+from decentral.algorithms.family import built_in_recursion
 from decentral.errors import ConfigError
 from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood import Neighborhood
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Agents
 
-EDGES_ONLY = ("lt-admm", "lt-admm-cc", "pairs", "relay-sgd", "dpdc", "dpdc2", "dpdc3")
-"""The built-in methods that use the edges of the graph, but by default not their weights."""
 NOT_CHOSEN = ("metropolis", "its own", "uniform")
 """The names of mixing matrices that a method may ignore without a warning."""
 
@@ -25,7 +24,7 @@ def has_one_model(method: Any) -> bool:
 
 def is_isolated(method: Any) -> bool:
     """Whether the agents never communicate, so that none of them has the mean model."""
-    return bool(method.name == "no-communication")
+    return built_in_recursion(method) is algorithms.NoCommunication
 
 
 def evaluates_common(method: Any) -> bool:
@@ -58,11 +57,11 @@ def follow_step(method: Any, state: Any, ratio: float, hood: Neighborhood) -> No
 
 
 def uses_weights(method: Any) -> bool:
-    """Whether a method's iterates depend on the mixing weights. That is assumed of a method with a user's `round`."""
-    if not method.round.__module__.startswith("decentral.algorithms."):
-        return True
-    if method.name in EDGES_ONLY:
+    """Whether a method's iterates depend on the mixing weights. That is assumed of a user's `round`, unless it says otherwise."""
+    if declared(method, "ignores_mixing") is True:
         return getattr(method, "weighted", False)
+    if built_in_recursion(method) is None:
+        return True
     return not (method.common or is_isolated(method))
 
 

@@ -10,13 +10,14 @@ import sys
 from abc import abstractmethod
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import fields, replace
+from dataclasses import fields, is_dataclass, replace
 from inspect import cleandoc
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, cast
 
 import numpy as np
 
 from decentral.algorithms.compression_error import kept_share
+from decentral.algorithms.family import is_built_in
 from decentral.compressors import Identity
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import OptimizerRule
@@ -49,6 +50,8 @@ UNRELAXED = {"mixing_step": 1.0, "relaxation": 0.5}
 """The values of these fields above which a method is over-relaxed."""
 OVER_RELAXATION = 0.75
 """The ``relaxation`` that saves the most rounds on a sparse graph."""
+COMPRESSES_MODEL = dict.fromkeys(("rest", "shift"), "by definition it compresses the model, and not a difference")
+"""The `Algorithm.lacking_properties` of a method that does so."""
 
 
 class Fallback(NamedTuple):
@@ -71,6 +74,19 @@ class _ClassName:
         return owner.__name__
 
 
+def _names_a_base(kind: type, attribute: str) -> bool:
+    """Whether a class would inherit the name or the label of another method. A user's field or property is neither."""
+    if attribute in vars(kind) or attribute in vars(kind).get("__annotations__", ()):
+        return False
+    owner = next(base for base in kind.__mro__ if attribute in vars(base))
+    if owner is Algorithm or Algorithm not in owner.__mro__:
+        return False
+    if is_built_in(owner):
+        return True
+    is_field = is_dataclass(owner) and attribute in {field.name for field in fields(owner)}
+    return isinstance(vars(owner)[attribute], str) and not is_field
+
+
 class Algorithm(Protocol):
     """Base class of decentralized optimization methods.
 
@@ -85,7 +101,9 @@ class Algorithm(Protocol):
     - ``clients`` and ``cohort_rounds`` sample the agents.
     - ``gossip``, ``delay``, ``evaluate``, ``exchange``, ``weighted`` and ``weights`` mean what they do in the built-in methods.
     - ``form`` is the field that `for_failing_edges` may change.
-    - ``parts`` divides the model, but only in subclasses of DiLoCo and of LT-ADMM-CC with AdamW.
+    - ``parts`` divides the model, if the method has `divides_model`.
+
+    A subclass of a built-in method inherits all but its `name` and `label`. If it changes nothing, it has the same bits.
 
     A dataclass that does not derive from `Algorithm` is also accepted if it implements `tuned`, `check`, `init` and
     `round`. It gets the same defaults for the class attributes.
@@ -94,9 +112,9 @@ class Algorithm(Protocol):
     """
 
     name: ClassVar[str] = cast(str, _ClassName())
-    """Identifier in run metadata and error messages. Defaults to the class name."""
+    """Identifier in run metadata and error messages. Defaults to the class name, also in a subclass."""
     label: ClassVar[str] = cast(str, _ClassName())
-    """Display name in tables and plots. Defaults to the class name."""
+    """Display name in tables and plots. Defaults to the class name, also in a subclass."""
     origin: ClassVar[str] = ""
     """For a built-in method "paper" (as published), "reading" (our reading of a paper that we could not see whole) or "ours"."""
     departure: ClassVar[str] = ""
@@ -156,16 +174,28 @@ class Algorithm(Protocol):
     """Whether a ``mixing_step`` above 1 or a ``relaxation`` above 1/2 over-relaxes the method."""
     published_on: ClassVar[str] = ""
     """The only topology of the method's paper, if it has one. A run on any other is a variant."""
+    published_values: ClassVar[dict[str, Any]] = {}
+    """The values that its paper fixes, which ``published = true`` sets. A field that a subclass declares keeps its default."""
+    ignores_mixing: ClassVar[bool] = False
+    """Whether `round` uses only the edges of the graph, and not the mixing weights, unless the field ``weighted`` is true."""
+    divides_model: ClassVar[bool] = False
+    """Whether its field ``parts`` is the number of parts of the model, of which a round sends one."""
+    lacking_properties: ClassVar[dict[str, str]] = {}
+    """The properties of `decentral.check_properties` that the method lacks with its defaults, each with the reason."""
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        """Give a built-in method the equations of its module, so that `help` shows them.
+        """Give a user's class its own name, and a built-in method the equations of its module, which `help` shows.
 
         The first line of the result describes the method in `decentral list`. So methods that share a module need
         docstrings of their own. The manual shows their further paragraphs below the module's equations.
         """
         super().__init_subclass__(**keywords)
-        if cls.__module__.startswith("decentral.algorithms."):
+        if is_built_in(cls):
             cls.__doc__ = "\n\n".join(filter(None, [cleandoc(cls.__doc__ or ""), sys.modules[cls.__module__].__doc__]))
+            return
+        for attribute in ("name", "label"):
+            if _names_a_base(cls, attribute):
+                setattr(cls, attribute, cls.__name__)
 
     @property
     def optimizer_rule(self) -> OptimizerRule:

@@ -40,7 +40,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, departure_in
+from decentral.algorithms.base import AUTO, COMPRESSES_MODEL, PLAIN, Algorithm, Codec, Number, auto, departure_in
 from decentral.algorithms.checks import check_positive, warn_contractive
 from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
@@ -64,6 +64,7 @@ class DeepSqueeze(Algorithm):
     compressor: Codec = PLAIN
     name: ClassVar[str] = "deepsqueeze"
     label: ClassVar[str] = "DeepSqueeze"
+    lacking_properties: ClassVar[dict[str, str]] = COMPRESSES_MODEL
     origin: ClassVar[str] = "paper"
     departure = departure_in("mixing_step")
     floor: ClassVar[str | None] = (

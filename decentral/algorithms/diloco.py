@@ -113,6 +113,7 @@ class DiLoCo(OwnOptimizer):
     evaluate: Literal["common", "mean"] = "common"
     name: ClassVar[str] = "diloco"
     label: ClassVar[str] = "DiLoCo"
+    divides_model: ClassVar[bool] = True
     origin: ClassVar[str] = "reading"
     common: ClassVar[bool] = True
     floor: ClassVar[str | None] = LOCAL_FLOOR

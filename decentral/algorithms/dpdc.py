@@ -118,6 +118,7 @@ class DPDC(Algorithm):
     weighted: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "dpdc"
     label: ClassVar[str] = "DPDC"
+    ignores_mixing: ClassVar[bool] = True
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("dpdc",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
@@ -182,6 +183,7 @@ class DPDC2(DPDC):
     error_decay: float = 0.1
     name: ClassVar[str] = "dpdc2"
     label: ClassVar[str] = "DPDC-2"
+    ignores_mixing: ClassVar[bool] = True
     origin: ClassVar[str] = "paper"
     vectors: ClassVar[int] = 2
     step_units: ClassVar[tuple[str, ...] | None] = ()
@@ -230,6 +232,7 @@ class DPDC3(DPDC):
     scale_decay: float = 0.98
     name: ClassVar[str] = "dpdc3"
     label: ClassVar[str] = "DPDC-3"
+    ignores_mixing: ClassVar[bool] = True
     origin: ClassVar[str] = "paper"
     step_units: ClassVar[tuple[str, ...] | None] = ()
     overlaps: ClassVar[bool] = True

@@ -47,7 +47,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar, Literal
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, begin
+from decentral.algorithms.base import AUTO, COMPRESSES_MODEL, PLAIN, Algorithm, Codec, Number, auto, begin
 from decentral.algorithms.checks import check_clients, check_local_steps, check_non_negative, check_positive
 from decentral.algorithms.cohorts import check_cohort_rounds
 from decentral.algorithms.facts import Facts
@@ -80,6 +80,7 @@ class FedAvg(Algorithm):
     cohort_rounds: int = 1
     name: ClassVar[str] = "fedavg"
     label: ClassVar[str] = "FedAvg"
+    lacking_properties: ClassVar[dict[str, str]] = COMPRESSES_MODEL
     origin: ClassVar[str] = "paper"
     common: ClassVar[bool] = True
     floor: ClassVar[str | None] = LOCAL_FLOOR

@@ -51,7 +51,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
-from decentral.algorithms.base import PLAIN, Codec, begin
+from decentral.algorithms.base import COMPRESSES_MODEL, PLAIN, Codec, begin
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.floors import COMPRESSION_FLOOR
 from decentral.algorithms.scaffnew import Scaffnew, State
@@ -69,6 +69,7 @@ class FedComLoc(Scaffnew):
     compressor: Codec = PLAIN
     name: ClassVar[str] = "fedcomloc"
     label: ClassVar[str] = "FedComLoc"
+    lacking_properties: ClassVar[dict[str, str]] = COMPRESSES_MODEL
     origin: ClassVar[str] = "paper"
     floor: ClassVar[str | None] = COMPRESSION_FLOOR
     sparse: ClassVar[bool] = True

@@ -82,6 +82,9 @@ class KTA(Algorithm):
     compressor: Codec = PLAIN
     name: ClassVar[str] = "kta"
     label: ClassVar[str] = "KTA"
+    lacking_properties: ClassVar[dict[str, str]] = dict.fromkeys(
+        ("rest", "shift"), "it also learns from compressed predictions, which are not gradients"
+    )
     origin: ClassVar[str] = "reading"
     floor: ClassVar[str | None] = "each agent trains a separate model, and the models are never averaged"
     changing: ClassVar[bool] = True

@@ -167,6 +167,12 @@ class LeadFamily(Algorithm):
 
     departure = departure_in("local_steps", "momentum", "dual_step", "mixing_step")
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
+    published_values: ClassVar[dict[str, Any]] = {
+        "local_steps": 1,
+        "momentum": 0.0,
+        "dual_step": 1.0,
+        "warm_start": True,
+    }
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")

@@ -226,6 +226,8 @@ class LTADMM(Algorithm):
     name: ClassVar[str] = "lt-admm"
     label: ClassVar[str] = "LT-ADMM"
     origin: ClassVar[str] = "paper"
+    published_values: ClassVar[dict[str, Any]] = {"relaxation": 0.5}
+    ignores_mixing: ClassVar[bool] = True
     departure = departure_in("relaxation")
     asynchronous: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("lt-admm",)

@@ -123,6 +123,7 @@ from decentral.algorithms import lt_admm_cc_values as values
 from decentral.algorithms.base import LOCAL_STEPS, PLAIN, Fallback, departures
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.family import built_in_recursion
 from decentral.algorithms.lt_admm import coupling, edge_correction, local_training, over_relaxation, relaxation_limit
 from decentral.algorithms.lt_admm_cc_edges import (
     EdgeForm,
@@ -176,6 +177,8 @@ class LTADMMCC(Keys):
     name: ClassVar[str] = "lt-admm-cc"
     label: ClassVar[str] = "LT-ADMM-CC"
     origin: ClassVar[str] = "reading"
+    published_values: ClassVar[dict[str, Any]] = {"form": "A"}
+    ignores_mixing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("lt-admm-cc",)
     auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {
         "local_steps": LOCAL_STEPS,
@@ -258,8 +261,8 @@ class LTADMMCC(Keys):
         return [key for key in is_used if not is_used[key]]
 
     def for_failing_edges(self, where: str, remedy: str, published: bool) -> LTADMMCC:
-        """Form D replaces the default forms. A subclass with its own name is another method, and stays as it is."""
-        if self.name != LTADMMCC.name or self.form == "D":
+        """Form D replaces the default forms. A subclass with its own `round` stays as it is."""
+        if built_in_recursion(self) is None or self.form == "D":
             return self
         if self.form not in ("auto", "E") and not (self.form == "A" and published):
             raise ConfigError(

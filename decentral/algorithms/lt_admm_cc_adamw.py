@@ -126,6 +126,7 @@ from decentral.algorithms.checks import check_positive
 from decentral.algorithms.common_model import CommonModel, CommonState
 from decentral.algorithms.delay import exchanges_in_flight, normalize_delay
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.family import is_own_key
 from decentral.algorithms.inner_dual import InnerDual, LocalGains, LocalStep, first_divisor, give_runs, zeros_by_block
 from decentral.algorithms.own_optimizer import check_outer_momentum
 from decentral.algorithms.parts import check_compressed_parts, check_parts, columns_of_part
@@ -345,6 +346,7 @@ class LTADMMCCInner(WithReplicas):
     name: ClassVar[str] = "lt-admm-cc-inner"
     label: ClassVar[str] = cast(str, _LabelWithOptimizer())
     origin: ClassVar[str] = "ours"
+    divides_model: ClassVar[bool] = True
     takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
@@ -364,7 +366,7 @@ class LTADMMCCInner(WithReplicas):
             self._declare_common_model()
         elif self.exchange != "neighbors":
             raise ConfigError(f'algorithm.exchange = "{self.exchange}": give "neighbors" or "mean"')
-        elif self.outer_momentum and type(self) is LTADMMCCInner:  # A user's subclass may have its own.
+        elif self.outer_momentum and not is_own_key(self, "outer_momentum"):
             raise ConfigError(
                 f'algorithm.outer_momentum = {self.outer_momentum} needs a common model: give exchange = "mean", or leave it out'
             )

@@ -142,6 +142,11 @@ class Pairs(InnerDual):
     mixing_step: Number = AUTO
     name: ClassVar[str] = "pairs"
     label: ClassVar[str] = "Pairs"
+    ignores_mixing: ClassVar[bool] = True
+    lacking_properties: ClassVar[dict[str, str]] = {
+        "shift": "it rounds the models to a lattice through the origin, so a shift changes the rounding errors",
+        "renumbering": "the order in which agents meet follows from their numbers",
+    }
     origin: ClassVar[str] = "ours"
     changing: ClassVar[bool] = True
     matchings: ClassVar[bool] = True

@@ -7,18 +7,20 @@ from __future__ import annotations
 
 from typing import Any
 
+from decentral import algorithms
 from decentral.algorithms.base import compressor_of
 from decentral.errors import ConfigError
 from decentral.kernels.primal_dual import BLOCK
 
-WITH_PARTS = ("diloco", "lt-admm-cc-inner")
-"""The methods whose field ``parts`` divides the model. In any other, such as Scafflix, it has its own meaning."""
-
 
 def has_parts_key(method: Any) -> bool:
-    """Whether a method is one of `WITH_PARTS`, or derives from one."""
-    built_in = [kind for kind in type(method).__mro__ if kind.__module__.startswith("decentral.")]
-    return any(getattr(kind, "name", "") in WITH_PARTS for kind in built_in)
+    """Whether the field ``parts`` of a method divides the model. In others, such as Scafflix, it has its own meaning."""
+    return getattr(method, "divides_model", False) is True
+
+
+def methods_with_parts() -> list[str]:
+    """Return the names of the built-in methods that can send the model in parts."""
+    return sorted(name for name in algorithms.NAMES if has_parts_key(algorithms.load(name)))
 
 
 def parts_of(method: Any) -> int:

@@ -67,6 +67,7 @@ class RelaySGD(Algorithm):
     step_size: Number = AUTO
     name: ClassVar[str] = "relay-sgd"
     label: ClassVar[str] = "RelaySGD"
+    ignores_mixing: ClassVar[bool] = True
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("relay-sgd",)
     trees: ClassVar[bool] = True

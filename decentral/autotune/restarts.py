@@ -317,10 +317,14 @@ def describe(first: Mapping[str, Any], now: Mapping[str, Any]) -> str:
         for name, value in now.items()
         if isinstance(value, float) and isinstance(first.get(name), float) and value != first[name]
     ]
+    has_other_numbers = bool(changes)
     changes += [
         f'{name} = "{value}" in place of "{first[name]}"'
         for name, value in now.items()
         if isinstance(value, str) and value != first.get(name, value)
     ]
     values = ", ".join(changes) or "other values"
-    return f"the automatically chosen step sizes failed, so the run restarted with {values}, from round 0"
+    failure = "the automatically chosen step sizes failed"
+    if changes and not has_other_numbers:
+        failure = "the first attempt was unstable"
+    return f"{failure}, so the run restarted with {values}, from round 0"

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from decentral import compressors, logs
+from decentral import algorithms, compressors, logs
 from decentral.algorithms.base import compressor_of, local_steps_of
 from decentral.algorithms.delay import exchanges_in_flight
 from decentral.algorithms.facts import Facts, graph_facts
@@ -153,7 +153,7 @@ def on_short_rows(method: Any, estimator: Any, problem: Any) -> Setup:
     dtype = problem.start.dtype
     check_compressed_parts(method, problem.d)
     parts = min(parts_of(method), max(SHORT_PARTS, exchanges_in_flight(method)))
-    d = problem.d if method.name in ("powergossip", "fedp3") else min(problem.d, parts * SHORT)
+    d = problem.d if isinstance(method, algorithms.PowerGossip | algorithms.FedP3) else min(problem.d, parts * SHORT)
     try:
         compressor_of(method).nbytes(d // parts, dtype)
     except ConfigError:  # such as top-k with a larger k
@@ -203,7 +203,7 @@ def at_full_size(
     agents = weights.graph.n_agents
     up_bytes = scale * plan.traffic.nbytes * (1 - plan.traffic.down_share)
     down_bytes = scale * plan.traffic.nbytes * plan.traffic.down_share
-    if method.name == "sparseloco":  # An agent receives the messages of all others.
+    if isinstance(method, algorithms.SparseLoCo):  # An agent receives the messages of all others.
         down_bytes *= agents - 1
     nbytes = up_bytes + down_bytes
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral import algorithms
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.base import compressor_of
 from decentral.algorithms.own_optimizer import down_compressor
@@ -103,7 +104,8 @@ class RankCosts:
         """Return the bytes on the GPU of the rank that needs most, by their purpose, without activations."""
         agents = self.agents.max()
         temporaries = self.temporaries()
-        if self.method.name in ("primal-dual", "lt-admm-cc-inner"):  # Their kernels need no array for a correction.
+        # The kernels of these methods need no array for a correction.
+        if isinstance(self.method, algorithms.PrimalDual | algorithms.LTADMMCCInner):
             temporaries = temporaries - self.agents * self.footprint.model
         fixed = sum(sparse.nbytes(getattr(problem, name)) for name in problem.arrays) * agents / problem.n
         if (module := getattr(problem, "module", None)) is not None:
@@ -136,7 +138,7 @@ class RankCosts:
             back = down_compressor(self.method)
             return not divides_mean(compressor, back, part, self.footprint.dtype, self.agents.sum(), self.ranks)
         is_small = self.agents.sum() * self.footprint.model / parts_of(self.method) <= SMALL_MEAN
-        return is_small or compressor.name != "identity" or self.method.name == "sparseloco"
+        return is_small or compressor.name != "identity" or isinstance(self.method, algorithms.SparseLoCo)
 
     def lines(self, e: Experiment, rounds: int, spacing: int, averages_start: bool) -> list[str]:
         """Describe the traffic and the disk space of the rank that needs most.

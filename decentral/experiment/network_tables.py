@@ -6,7 +6,9 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Struct
 
+from decentral import algorithms
 from decentral.algorithms.checks import tolerates_failures
+from decentral.algorithms.family import built_in_recursion
 from decentral.errors import ConfigError
 from decentral.roles import Role
 
@@ -103,7 +105,8 @@ class NetworkTable(Struct, frozen=True):
 
     def retransmits(self, method: Any) -> bool:
         """Whether this method sends lost messages again."""
-        can_ignore = tolerates_failures(method) or method.name == "lt-admm-cc"  # It changes to form D.
+        changes_to_form_d = built_in_recursion(method) is algorithms.LTADMMCC
+        can_ignore = tolerates_failures(method) or changes_to_form_d
         wanted = not can_ignore if self.retransmit == "auto" else self.retransmit
         return wanted and self.loss > 0
 

@@ -11,21 +11,12 @@ from dataclasses import replace
 from typing import Any
 
 from decentral.algorithms.base import UNRELAXED, is_auto
-from decentral.experiment.marks import origin_of
-
-PLAIN_LEAD = {"local_steps": 1, "momentum": 0.0, "dual_step": 1.0, "warm_start": True}
-FIXED: dict[str, dict[str, Any]] = {
-    "lt-admm-cc": {"form": "A"},
-    "lt-admm": {"relaxation": 0.5},
-    "lead": PLAIN_LEAD,
-    "cedas": PLAIN_LEAD,
-}
-"""For each method, the keys that its paper fixes, with their values. See `paper_values` for ``mixing_step``."""
+from decentral.algorithms.family import is_own_key
 
 
 def is_bound(method: Any) -> bool:
     """Whether `published` limits a method. A user's method must not get freedoms that its baselines are denied."""
-    return origin_of(method) != "ours"
+    return bool(method.origin != "ours")
 
 
 def paper_values(method: Any, given: Mapping[str, Any], reliable: bool) -> dict[str, Any]:
@@ -38,13 +29,13 @@ def paper_values(method: Any, given: Mapping[str, Any], reliable: bool) -> dict[
     """
     if not is_bound(method):
         return {}
-    fixed = dict(FIXED.get(method.name, {}))
+    fixed = dict(method.published_values)
     if getattr(type(method), "mixing_step", None) == 1:  # the paper mixes with W itself
         fixed["mixing_step"] = 1.0
     if not reliable:
         fixed.pop("form", None)
-    if not origin_of(method):  # the defaults of a user's class are its author's choice
-        fixed = {key: value for key, value in fixed.items() if is_auto(method, key)}
+    # The default of a field that a user's class declares is its author's choice.
+    fixed = {key: value for key, value in fixed.items() if is_auto(method, key) or not is_own_key(method, key)}
     return {key: value for key, value in fixed.items() if given.get(key, "auto") == "auto"}
 
 

@@ -9,6 +9,7 @@ import math
 from dataclasses import fields
 from typing import Any
 
+from decentral import algorithms
 from decentral.algorithms.base import UNRELAXED, freedoms, is_auto, local_steps_of
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import ConfigError
@@ -74,7 +75,7 @@ def local_steps_key(experiment: Experiment) -> str:
     method, estimator = experiment.method()
     if _has(method, "local_steps"):
         return "algorithm.local_steps"
-    if _by_probability(method) or method.name == "proxskip":
+    if _by_probability(method) or isinstance(method, algorithms.ProxSkip):
         return "algorithm.probability"
     return "algorithm.estimator.steps" if estimator.name in LOCAL else ""
 

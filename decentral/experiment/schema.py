@@ -287,13 +287,12 @@ class Experiment(Top, frozen=True, dict=True):
 
     @cached_property
     def roles(self) -> Roles:
-        """The roles of this configuration's keys. All keys of a user's method or estimator have that of their table."""
+        """The roles of this configuration's keys. The keys that a user's class adds have that of their table."""
         roles = Roles({**declared(Experiment), **self.kind.roles})
         roles["data.fewest_rows"] = Declaration(Role.EXECUTION, Hashed.NOWHERE)
         roles["data.encoding"] = Declaration(Role.EXECUTION, Hashed.IN_DIGEST)  # A stopped run may name it later.
-        method = self.algorithm.get("name")
-        if method in algorithms.NAMES:
-            roles |= declared(algorithms.load(method), "algorithm.")
+        if "name" in self.algorithm:
+            roles |= declared(algorithms.load(self.algorithm["name"]), "algorithm.")
         estimator = named(self.algorithm.get("estimator", {}), "algorithm.estimator").get("name")
         if estimator in estimators.NAMES:
             roles |= declared(estimators.load(estimator), "algorithm.estimator.")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral import kernels, logs
+from decentral import algorithms, kernels, logs
 from decentral.data import Dataset, duplicates
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.estimators.site_batches import with_largest_batch
@@ -211,7 +211,7 @@ def _warn_of_recipe(problem: TaskProblem, e: Configuration, ranks: Ranks) -> Non
         own = ranks.together(lambda: task_trial.micro_batch_warning(problem, batch))
         if found := [warning for warning in ranks.all_gather(own) if warning]:
             log.warning(found[0])
-    if problem.keys.clip_norm and method.name == "all-reduce" and len(problem.data_facts.agents) > 1:
+    if problem.keys.clip_norm and isinstance(method, algorithms.AllReduce) and len(problem.data_facts.agents) > 1:
         log.warning("problem.clip_norm clips each agent's gradient, whereas DistributedDataParallel clips their mean")
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from decentral.algorithms.family import lineage
 from decentral.errors import BEGAN_AGAIN, ConfigError
 from decentral.storage.run_record import Cause, RunRecord
 
@@ -16,7 +17,7 @@ OLD_ADVICE = re.compile(r"([;:] try a smaller step_size|: the step sizes are too
 
 FORMER_RECURSIONS: dict[str, dict[str, Any]] = {
     "lt-admm-cc": {"edge_reference": "damped", "edge_update": "plain"},  # up to releases 0.9.0 and 0.13.0
-    "lt-admm-cc-inner": {"gains": "block"},  # up to 0.8.0
+    "lt-admm-cc-inner": {"gains": "block", "mixing_step": 0.0},  # up to 0.8.0 and 0.4.0
     "diloco": {"evaluate": "mean"},  # up to 0.9.0
 }
 """For a method and its subclasses, the keys that old checkpoints lack, with the values that they ran with."""
@@ -25,10 +26,8 @@ FORMER_RECURSIONS: dict[str, dict[str, Any]] = {
 def former_parameters(method: Any) -> dict[str, Any]:
     """Return the values of the parameters that a checkpoint of this method may lack."""
     values: dict[str, Any] = {}
-    for base in type(method).__mro__:
-        values |= FORMER_RECURSIONS.get(vars(base).get("name", ""), {})
-    if method.name == "lt-admm-cc-inner":
-        values["mixing_step"] = 0.0  # Releases up to 0.4.0 had no such key, and did not mix.
+    for name in lineage(method):
+        values |= FORMER_RECURSIONS.get(name, {})
     return values
 
 

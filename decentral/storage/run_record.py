@@ -248,6 +248,8 @@ class RunRecord(JsonObject):
     label: str = ""
     parameters: dict[str, Any] = {}  # the table [algorithm], with the values chosen for "auto"
     sources: dict[str, Sequence[str]] = optional({})  # for each of its dotted keys, a `Source` and a detail
+    lineage: list[str] = optional([])  # the built-in methods among its class and the bases, the nearest first
+    uses_weights: bool | None = optional(None)  # whether the iterates depend on the mixing weights
     origin: str | None = None  # "paper", "reading", "ours", or "" for a user's class
     variant: str = ""  # its departures from the paper
     compressor_reading: str = ""  # the name of a compressor that is reconstructed

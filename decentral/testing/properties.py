@@ -28,20 +28,6 @@ ROUNDING = 1e-9
 """The largest difference between two iterates, with entries of about 1 in float64, that is attributed to rounding."""
 NETWORK_STEPS = 500
 
-_MODEL_IS_COMPRESSED = dict.fromkeys(("rest", "shift"), "by definition it compresses the model, and not a difference")
-EXCEPTIONS: dict[str, dict[str, str]] = {
-    "deepsqueeze": _MODEL_IS_COMPRESSED,
-    "fedavg": _MODEL_IS_COMPRESSED,
-    "fedprox": _MODEL_IS_COMPRESSED,
-    "fedcomloc": _MODEL_IS_COMPRESSED,
-    "kta": dict.fromkeys(("rest", "shift"), "it also learns from compressed predictions, which are not gradients"),
-    "pairs": {
-        "shift": "it rounds the models to a lattice through the origin, so a shift changes the rounding errors",
-        "renumbering": "the order in which agents meet follows from their numbers",
-    },
-}
-"""The properties that a built-in method lacks with its defaults, each with the reason."""
-
 
 def check_properties(algorithm: Any, *, exceptions: Mapping[str, str] | None = None, **parameters: Any) -> None:
     """Check that a method treats all starting points and all agents alike, and that it trains a neural network.
@@ -58,18 +44,18 @@ def check_properties(algorithm: Any, *, exceptions: Mapping[str, str] | None = N
     Args:
         algorithm: A class, an instance, a registered name, "package.module:Class" or "file.py:Class".
         exceptions: The properties to skip, each with its reason, such as ``{"shift": "it prunes the model"}``.
-            For a registered name, the default is its entry in `decentral.testing.properties.EXCEPTIONS`.
+            The default is the method's attribute ``lacking_properties``.
         **parameters: Fields of the method, as for `check_algorithm`.
 
     Raises:
         ContractError: Lists every property that does not hold.
     """
+    method = method_from(algorithm, parameters)
     if exceptions is None:
-        exceptions = EXCEPTIONS.get(algorithm, {}) if isinstance(algorithm, str) else {}
+        exceptions = method.lacking_properties
     for name in exceptions:
         if name not in PROPERTIES:
             raise ConfigError(unknown("property", name, PROPERTIES))
-    method = method_from(algorithm, parameters)
     found = []
     for name, check in PROPERTIES.items():
         if name not in exceptions:

@@ -10,7 +10,7 @@ import numpy as np
 
 from decentral import algorithms
 from decentral.algorithms.delay import LONGEST_DELAY, staleness
-from decentral.algorithms.parts import WITH_PARTS, check_compressed_parts, mean_part_bytes
+from decentral.algorithms.parts import check_compressed_parts, has_parts_key, mean_part_bytes, methods_with_parts
 from decentral.errors import ConfigError
 from decentral.logs import number
 from decentral.neighborhood.traffic import HEADER
@@ -69,8 +69,8 @@ class StepAdvice:
 
     def _parts(self) -> str:
         method = self.plan.turns.method
-        if method.name not in WITH_PARTS:
-            return f"{method.name} cannot send the model in parts; {' and '.join(WITH_PARTS)} can"
+        if not has_parts_key(method):
+            return f"{method.name} cannot send the model in parts; {' and '.join(methods_with_parts())} can"
         counts = self._counts_of_parts()
         longest = max(LONGEST_DELAY, method.delay)
         settings = [

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral import algorithms
 from decentral.experiment.network_tables import NetworkTable
 from decentral.graph import Graph, MixingMatrix
 from decentral.graph.pairing import Pairing
@@ -67,7 +68,7 @@ class Turns:
         if not self._samples_clients:
             return np.ones(agents, bool)
         cohort = k // getattr(self.method, "cohort_rounds", 1)
-        if self.method.name == "sppm-as":
+        if isinstance(self.method, algorithms.SPPMAS):
             members: Array = self.method.cohort(agents, self.seed, cohort)[0]
             return members
         return some_of(agents, self.method.clients, self.seed, cohort)

@@ -19,7 +19,7 @@ from torch import nn
 from torch.utils.data import default_collate
 
 import decentral
-from decentral.algorithms.parts import WITH_PARTS
+from decentral.algorithms.parts import methods_with_parts
 from decentral.torch import Task
 from tests.all_cases import repetitions
 from tests.support.watching import Warner
@@ -182,7 +182,7 @@ def our_run(recipe, model, sites):
     if recipe.method != "all-reduce":
         method["local_steps"] = recipe.local_steps
     method["delay"] = bool(recipe.delay)
-    if recipe.method in WITH_PARTS:
+    if recipe.method in methods_with_parts():
         method["parts"] = recipe.parts
         method["delay"] = min(recipe.delay, recipe.parts * recipe.local_steps)
     if recipe.method == "lt-admm-cc-inner":

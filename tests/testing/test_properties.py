@@ -9,7 +9,7 @@ from decentral.algorithms.choco_sgd import ChocoSGD
 from decentral.algorithms.lt_admm import LTADMM
 from decentral.errors import ConfigError
 from decentral.testing import ContractError, check_properties
-from decentral.testing.properties import EXCEPTIONS, PROPERTIES
+from decentral.testing.properties import PROPERTIES
 from tests.all_cases import ALL_CASES
 
 WITHOUT_NETWORK = {"network": "it is tested with the defaults"}
@@ -30,7 +30,7 @@ def violated(method, exceptions, **parameters):
 
 @pytest.mark.parametrize("name", algorithms.NAMES)
 def test_a_method_lacks_exactly_the_listed_properties(name):
-    assert violated(name, WITHOUT_NETWORK) == set(EXCEPTIONS.get(name, ()))
+    assert violated(name, WITHOUT_NETWORK) == set(algorithms.load(name).lacking_properties)
 
 
 @pytest.mark.parametrize("name", WITH_NETWORK)

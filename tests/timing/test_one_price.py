@@ -11,7 +11,7 @@ import pytest
 
 import decentral
 from decentral import algorithms
-from decentral.algorithms.parts import WITH_PARTS
+from decentral.algorithms.parts import methods_with_parts
 from decentral.cli.cluster.links import Link
 from decentral.cli.cluster.step import cluster_of
 from decentral.cli.preview import preview
@@ -47,7 +47,7 @@ def drawn(seed):
         "estimator": ["full", {"name": "sgd", "batch": 2}],
         "probability": [0.8],
     }
-    if name in WITH_PARTS:
+    if name in methods_with_parts():
         choices["parts"] = [2, 3]
     own = {field.name for field in fields(built) if field.init} | {"estimator"}
     method = {"name": name} | {key: draw.choice(values) for key, values in choices.items() if key in own}
@@ -144,7 +144,7 @@ def test_auto_follows_the_configured_links():
     assert chosen("compressor", {"t_g": 1e-6, "bandwidth": 1250}).name != "identity"
 
 
-@pytest.mark.parametrize("name", WITH_PARTS)
+@pytest.mark.parametrize("name", methods_with_parts())
 def test_the_advised_parts_hide_the_messages(name, no_search, tmp_path):
     method = {"name": name, "local_steps": 1, "compressor": "identity"}
     keys = {"graph": "complete:8", "time": {"t_g": 0.01, "agent_bandwidth": 3e5 if name != "diloco" else 8e4}}

@@ -14,7 +14,7 @@ import decentral
 from decentral import algorithms
 from decentral.algorithms.all_reduce import AllReduce
 from decentral.algorithms.diloco import DiLoCo
-from decentral.algorithms.parts import WITH_PARTS, parts_of
+from decentral.algorithms.parts import methods_with_parts, parts_of
 from decentral.cli.preview import preview
 from decentral.experiment.spacing import LARGE_MODEL, row_spacing
 from decentral.report import read_runs
@@ -22,7 +22,7 @@ from decentral.report.reading.modelled_time import Network, timed
 from decentral.torch import Task
 
 ROUNDS = 6
-with_parts = pytest.mark.parametrize("name", WITH_PARTS)
+with_parts = pytest.mark.parametrize("name", methods_with_parts())
 
 
 def table(folder, method, features=768, **keys):

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import numpy as np
 
-from decentral import kernels
+from decentral import algorithms, kernels
+from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.cohorts import cohort_rounds_of
+from decentral.algorithms.family import lineage
 from decentral.algorithms.floors import floor_reason
 from decentral.errors import Advisory
 from decentral.estimators.site_batches import each_agent, has_site_batches
@@ -76,7 +78,8 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     label = method.label
     mark = RunRecord.of(marks.described(method, e.graph.topology))
     if setup.problem.nonsmooth_term is not None:
-        label = method.proximal
+        if mark.origin or "proximal" in vars(type(method)):  # A subclass does not take the name of its parent.
+            label = method.proximal
         keys.append(method.proximal.lower())
     agents_of_rank: list[list[int]] = [[] for _ in range(ranks.size)]
     for agent, rank in zip(graph.ids.tolist(), setup.placement, strict=True):
@@ -108,7 +111,8 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     plan = recipe.entries(e, setup.resolved)
     return RunRecord(
         format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=e.digest, files=e.files,
-        algorithm=method.name, inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
+        algorithm=method.name, lineage=lineage(method), uses_weights=uses_weights(method),
+        inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
         variant=", ".join(filter(None, [mark.variant, *_departures(setup)])), compressor_reading=mark.compressor_reading,
         freedoms=freedoms,
         open_freedoms=open_freedoms(e, method) if setup.expected is not None and estimator.name != "sgd" else [],
@@ -133,13 +137,13 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
 def _departures(setup: Setup) -> list[str]:
     """Return where keys outside the table [algorithm] make the method a variant."""
     departures = []
-    if setup.problem.nonsmooth_term is not None and setup.method.name == "lt-admm-cc":
+    if setup.problem.nonsmooth_term is not None and isinstance(setup.method, algorithms.LTADMMCC):
         departures.append("proximal steps")
     if setup.weights.masses is not None:
         departures.append("uniform weights")
     if setup.extrapolate_every:
         departures.append(f"extrapolated every {setup.extrapolate_every} rounds")
-    if setup.schedule is not None and setup.method.name == "cedas":  # Its published form is that of the key `decay`.
+    if setup.schedule is not None and isinstance(setup.method, algorithms.CEDAS):  # Its paper has the key `decay`.
         departures.append("rescaled dual")
     return departures
 

@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from decentral import algorithms
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.delay import LONGEST_DELAY, exchanges_in_flight, staleness
 from decentral.algorithms.parts import most_parts, parts_of
@@ -162,7 +163,7 @@ def parts_advice(exchange: Exchange, latency: float, method: Any, entries: int, 
         return ""
     has_mean = exchanges_mean(method)
     by_mean = has_mean or (agents > 2 and not keeps_graph)  # Between two ranks it would only double the latency.
-    has_parts = method.name == "lt-admm-cc-inner"
+    has_parts = isinstance(method, algorithms.LTADMMCCInner)
     whole_model = RECIPE_BYTES * entries
     if has_parts:
         whole_model = exchange.sent * parts_of(method) / _messages(has_mean, agents)

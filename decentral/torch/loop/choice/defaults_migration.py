@@ -12,6 +12,7 @@ from decentral import algorithms, logs
 from decentral.algorithms.base import compressor_of
 from decentral.algorithms.compression_error import contraction
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.family import lineage
 from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.algorithms.replicas import suits
@@ -129,10 +130,11 @@ def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any
 
     A saved state does not record them, and its dual variables fit only these.
     """
-    if method.name not in ("lt-admm", "lt-admm-cc", "lead", "cedas", "cold"):
+    parent = next(iter(lineage(method)), "")
+    if parent not in ("lt-admm", "lt-admm-cc", "lead", "cedas", "cold"):
         return method
     omega = compressor_of(method).omega(facts.d) or 0.0
-    if method.name.startswith("lt-admm"):
+    if parent.startswith("lt-admm"):
         values = {
             "dual_step": 2 * (0.9 / (1 + 8 * omega)) / (method.local_steps * method.penalty * facts.l_u),
             "reference_step": 1.0,
@@ -141,7 +143,7 @@ def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any
         if omega > 0.1:
             values["reference_step"] = 1 / (1 + omega)
             values["relaxation"] = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
-    elif method.name == "cold":
+    elif parent == "cold":
         values = {"mixing_step": min(1.0, 1.8 / facts.beta_w)}
         if (delta := contraction(method.compressor, facts.d)) <= 0.9:
             values["mixing_step"] *= delta**2

@@ -37,7 +37,7 @@ class Choice:
 
     @property
     def traits(self) -> Traits:
-        return traits_of(self.experiment.algorithm["name"])
+        return traits_of(algorithms.load(self.experiment.algorithm["name"]))
 
     @property
     def engine_kind(self) -> EngineKind:
@@ -76,7 +76,7 @@ def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choi
         raise ConfigError(f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)")
     e = rule.experiment(options)
     explain(rule, options)
-    topology = traits_of(e.algorithm["name"]).topology
+    topology = traits_of(algorithms.load(e.algorithm["name"])).topology
     if topology and not options.names_graph(e):
         e = replace(e, graph=replace(e.graph, topology=topology))
     choice = Choice(options, e)

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import Any
+
+from decentral.algorithms import DPSGD, ATCTracking, LTADMMCCInner, Pairs, PrimalDual
+from decentral.algorithms.family import built_in_recursion
 
 INNER = "lt-admm-cc-inner"
 PARTS_KEYS = ("parts", "exchange")
@@ -45,14 +49,15 @@ class Traits:
     adapts_to_optimizer: bool = False
 
 
-TRAITS = {
-    INNER: Traits(EngineKind.GOSSIP, adapts_to_optimizer=True),
-    "primal-dual": Traits(EngineKind.GOSSIP, has_muon_rule=True),
-    "pairs": Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True),
-    "d-psgd": Traits(ignores_patience=True),
-    "atc-tracking": Traits(ignores_patience=True),
+TRAITS: dict[type | None, Traits] = {
+    LTADMMCCInner: Traits(EngineKind.GOSSIP, adapts_to_optimizer=True),
+    PrimalDual: Traits(EngineKind.GOSSIP, has_muon_rule=True),
+    Pairs: Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True),
+    DPSGD: Traits(ignores_patience=True),
+    ATCTracking: Traits(ignores_patience=True),
 }
 
 
-def traits_of(name: str) -> Traits:
-    return TRAITS.get(name, Traits())
+def traits_of(method: Any) -> Traits:
+    """Return the traits of a method or its class. A subclass has its parent's, unless it has its own `round` to run."""
+    return TRAITS.get(built_in_recursion(method), Traits())

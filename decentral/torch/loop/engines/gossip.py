@@ -453,7 +453,7 @@ class GossipEngine(Engine):
 
 
 def _rules_of(method: Any) -> tuple[Rule, ...]:
-    if traits_of(method.name).has_muon_rule:
+    if traits_of(method).has_muon_rule:
         return (*STOCK_RULES, MuonRule())
     if method.gains == "entry":
         swings = not method.common and method.parts * method.local_steps > 1

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from msgspec.structs import replace
 
-from decentral import logs
+from decentral import algorithms, logs
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.delay import exchanges_in_flight
 from decentral.algorithms.parts import most_parts
@@ -173,7 +173,8 @@ class Team:
         """Return the table [algorithm], with fewer parts for as long as the trainable parameters are too few for them."""
         table = self.experiment.algorithm
         most = most_parts(d)
-        if table["name"] == "lt-admm-cc-inner" and most < table.get("parts", 1) <= most_parts(self.model_size):
+        is_inner = issubclass(algorithms.load(table["name"]), algorithms.LTADMMCCInner)
+        if is_inner and most < table.get("parts", 1) <= most_parts(self.model_size):
             return table | {"parts": most, "delay": min(table["delay"], most)}
         return table
 

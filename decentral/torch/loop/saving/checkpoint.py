@@ -40,11 +40,11 @@ from typing import Any
 
 import torch
 
+from decentral import algorithms
 from decentral.errors import ConfigError, DivergedError
 from decentral.storage import formats
 from decentral.torch import sharding, tensors
 from decentral.torch.loop.choice import defaults_migration as releases
-from decentral.torch.loop.choice.traits import INNER
 from decentral.torch.loop.core.monitor import Agenda
 from decentral.torch.loop.core.training import Iteration, Training
 from decentral.torch.loop.engines.gossip import GossipEngine
@@ -108,7 +108,8 @@ def state_of(training: Training) -> dict[str, Any]:
 def _keys_of_messages(training: Training) -> list[Any] | None:
     """Return the keys that must not change, if the state holds messages that are received but not applied."""
     table = training.team.experiment.algorithm
-    if training.choice.method_name == INNER and (table.get("exchange") == "mean" or table["delay"] > 1):
+    is_inner = issubclass(algorithms.load(table["name"]), algorithms.LTADMMCCInner)
+    if is_inner and (table.get("exchange") == "mean" or table["delay"] > 1):
         return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
     return None
 
