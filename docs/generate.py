@@ -348,7 +348,10 @@ def configuration() -> Iterator[str]:
     shared = [Key("name"), Key("precondition"), *fields(problems.nonsmooth.Nonsmooth)]
     yield from ["## `[problem]`", meanings.items("problem", shared)]
     yield from meanings.components("problem", problems, problem_keys)
-    yield from ["## `[algorithm]`", meanings.items("algorithm", [Key("name"), Key("label"), Key("estimator")])]
+    yield from [
+        "## `[algorithm]`",
+        meanings.items("algorithm", [Key("name"), Key("label"), Key("factors"), Key("estimator")]),
+    ]
     yield (
         "A method's page has its equations and the conditions on its step sizes. It is published, unless it is "
         "marked as unpublished, or as reconstructed without the full text of its paper."
@@ -498,6 +501,20 @@ def key_table(name: str) -> str:
     return re.sub(r"\]\((?!\w+:)", "](../", text)
 
 
+def public_classes(kind: type) -> str:
+    """Name the class of a method and those of its states, from which a variant may derive."""
+    returned = get_type_hints(kind.init)["return"]
+    module = inspect.getmodule(kind)
+    states = []
+    for state in get_args(returned) or [returned]:
+        home = module if getattr(module, state.__name__, None) is state else inspect.getmodule(state)
+        states.append(f"`{home.__name__}.{state.__name__}`")
+    return (
+        f"To [vary it](../extending/algorithm.md#varying-a-built-in-method), derive from `decentral.algorithms.{kind.__name__}`. "
+        f"Its state is a {' or a '.join(states)}."
+    )
+
+
 def method(name: str) -> Iterator[str]:
     """Yield the paragraphs of a method's page, from the docstrings of its module and its class."""
     kind = algorithms.load(name)
@@ -513,6 +530,7 @@ def method(name: str) -> Iterator[str]:
         f'Select it with `algorithm = "{name}"`. The [source](../{source(kind)}) follows the equations, '
         "which use [this notation](index.md#notation)."
     )
+    yield public_classes(kind)
     relatives = [other for other in algorithms.NAMES if algorithms.load(other).__module__ == kind.__module__]
     if links := [f"[{algorithms.load(other).label}]({other}.md)" for other in relatives if other != name]:
         yield f"It shares a source file and its references with {' and '.join(links)}."

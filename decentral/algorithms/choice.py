@@ -18,6 +18,8 @@ class Source(StrEnum):
     """A trial has run this value together with the other values of the run."""
     DERIVED = "derived"
     """A formula has computed it, or another value of the run, from the result of trials."""
+    SCALED = "scaled"
+    """An entry of algorithm.factors has multiplied it."""
     RESTART = "restart"
     CHECKPOINT = "checkpoint"
     TUNED = "tuned"

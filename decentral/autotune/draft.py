@@ -6,7 +6,7 @@ import json
 import math
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import MISSING, dataclass, field, fields, replace
 from itertools import islice
 from typing import Any
 
@@ -23,7 +23,7 @@ from decentral.autotune.method import Method, method_of
 from decentral.autotune.plan import STEP, Goal
 from decentral.autotune.restarts import FORMULAS, Ladder, Searches, candidates
 from decentral.autotune.search import biased_gossip
-from decentral.errors import DivergedError, Notice, ProblemError, Topic
+from decentral.errors import ConfigError, DivergedError, Notice, ProblemError, Topic
 from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
 from decentral.estimators.svrg import SVRG
@@ -160,6 +160,23 @@ class Draft(Choice):
         )
         self.searches = replace(searches, facts=self.facts.with_smoothness(1 / rate), has_tried_smoothness=True)
 
+    def hold_recursion(self, open_keys: list[str]) -> list[str]:
+        """In a sweep, take the recursion that the method has with the defaults of the varied keys. COLLECTIVE.
+
+        Returns the `open_keys` that trials may still choose.
+        """
+        searches = self.searches
+        varied = [one for one in fields(self.method) if one.name in searches.experiment.sweep]
+        if not varied:
+            return open_keys
+        usual = replace(self.method, **{one.name: one.default for one in varied if one.default is not MISSING})
+        values = searches.ranks.share(lambda: formula_values(usual, searches.facts, str(searches.setup.hood.dtype)))
+        recursion = {name: value for name, value in values.items() if isinstance(value, str) and is_auto(usual, name)}
+        self.settle(recursion, Source.FORMULA, "the same for all step sizes of the study")
+        if forms := [name for name in open_keys if isinstance(values[name], str)]:
+            self._keep_default(forms, "the study varies step sizes, and must not vary the recursion with them")
+        return [name for name in open_keys if name not in forms]
+
     def choose_work_of_round(self, open_keys: list[str], only_formulas: bool) -> None:
         """With rounds = "auto", choose the local steps, the batch and the step sizes together. COLLECTIVE."""
         work = workload.choose(self.searches)
@@ -236,6 +253,24 @@ class Draft(Choice):
         self._take_candidate(replace(candidate, numbers=numbers), dict.fromkeys(numbers, origin))
         self.first = replace(self.first, derivation="before the restart changed other values")
 
+    def apply_factors(self) -> None:
+        """Multiply the chosen values by algorithm.factors. The others stay as chosen."""
+        factors = {name: factor for name, factor in self.searches.experiment.factors.items() if factor != 1}
+        if not factors:
+            return
+        for name, factor in factors.items():
+            chosen = self.parameters[name]
+            try:
+                replace(self.method, **{name: factor * chosen})
+            except ConfigError as error:
+                raise ConfigError(f"algorithm.factors.{name} = {factor:g} multiplies {chosen:.3g}: {error}") from None
+            self.set({name: factor * chosen}, Source.SCALED, f"{factor:g} times {chosen:.3g}")
+        self.first = replace(self.first, derivation="before algorithm.factors changed other values")
+        self.forecast = ""
+        self.is_rough = True
+        if self.expected is not None:
+            self.expected /= min(1.0, *factors.values())
+
     def mark_derived(self) -> None:
         """A value has the source "search" only if a trial has run it together with all other values of the run."""
         if not self.first.derivation:
@@ -270,7 +305,9 @@ class Draft(Choice):
             )
 
     def allow_restart(self, checkpoint: Checkpoint | None, ladder: Ladder) -> None:
-        """Decide whether this attempt has a successor. COLLECTIVE."""
+        """Decide whether this attempt has a successor. In a sweep or with factors, an instability is the result. COLLECTIVE."""
+        if self.searches.experiment.sweep or self.searches.experiment.factors:
+            return
         successor = ladder.after(self.parameters)
         is_last_resort = ladder.is_fallback(self.parameters) and is_auto(self.method, STEP)
         can_shrink = not is_last_resort and self._can_shrink(successor)
@@ -315,7 +352,7 @@ class Draft(Choice):
         if found.expected is None or self.facts.estimator == "sgd":
             log.info(f"{done}: they had the lowest error at the end of the trials")
             return
-        if found.is_rough:
+        if found.is_rough or self.searches.experiment.factors:
             log.info(done)
             return
         goal = "an error reduction by a factor of 1e10"

@@ -66,6 +66,7 @@ def _choose(
     else:
         draft.choose_compressor()
         draft.measure()
+        open_keys = draft.hold_recursion(open_keys)
         ladder = Ladder(draft.method.restart_fallback(draft.facts), failed, restart)
         origin = Origin(Source.RESTART, f"number {restart}, after an instability")
         takes_fallback = ladder.has_untried_fallback and draft.is_turn_of_fallback(ladder)
@@ -82,6 +83,7 @@ def _choose(
         if restart and not takes_fallback:
             failed = failed or [dict(draft.parameters)]
             draft.restart(ladder.step, origin)
+        draft.apply_factors()
     if restart:
         draft.warnings.append(ladder.description(next(iter(failed), {}), draft.parameters))
     draft.mark_derived()

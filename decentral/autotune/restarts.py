@@ -31,6 +31,7 @@ from decentral.data.lazy import Rows
 from decentral.errors import DivergedError, Notice, ProblemError, Topic
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without_data
+from decentral.experiment.factors import FACTORS
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem
@@ -87,7 +88,10 @@ class Searches:
             return NoValues.NO_TRIALS
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
-        key = f"{method} {json.loads(e.essence)['algorithm']} {self.facts.estimator} {e.target} {self.plan}"
+        table = json.loads(e.essence)["algorithm"]
+        if e.factors:  # They act after the search, so one search serves them all.
+            del table[FACTORS]
+        key = f"{method} {table} {self.facts.estimator} {e.target} {self.plan}"
         if self.has_floor:
             key += f" {self.setup.rounds}"
         if e.published:

@@ -23,7 +23,7 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import MAX_DIGITS, ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
-from decentral.experiment import auto_rounds, own_data, written
+from decentral.experiment import auto_rounds, factors, own_data, written
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
@@ -313,7 +313,7 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     name = algorithm.get("name") if isinstance(algorithm, dict) else None
     with suppress(ConfigError):
         fields = dataclasses.fields(algorithms.load(name)) if isinstance(name, str) else ()
-        keys["algorithm"] = ["estimator", *(f.name for f in fields if f.init)]
+        keys["algorithm"] = ["estimator", factors.FACTORS, *(f.name for f in fields if f.init)]
     # A newer key that another table has too, such as the loss of a neural network, stays that table's.
     newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.SHARED_KEYS}
     newer["data"] = ["weighting"]
@@ -371,6 +371,10 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     filled: dict[str, Any] = {"name": table["name"]}
     if experiment.label is not None:
         filled["label"] = _checked_label("algorithm.label", experiment.label)
+    if scaled := factors.checked(experiment.factors, algorithm):
+        if experiment.schedule.a and "step_size" in scaled:
+            raise ConfigError("schedule.a sets the step size, so algorithm.factors.step_size has none: leave one out")
+        filled[factors.FACTORS] = scaled
     for f in dataclasses.fields(algorithm):
         if f.init:
             value = getattr(algorithm, f.name)
@@ -427,7 +431,7 @@ CHOICES = {
     "problem.name": ("logistic", ()),
     "data.name": ("synthetic", ("split", "fallback", "weighting")),
     "data.split.name": ("iid", ()),
-    "algorithm.name": ("", ("estimator", "compressor")),
+    "algorithm.name": ("", ("estimator", "compressor", factors.FACTORS)),
     "algorithm.estimator.name": ("full", ()),
     "algorithm.compressor.name": ("identity", ()),
     "graph.topology": ("ring", ("agents", "seed", "weights")),

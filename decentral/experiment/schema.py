@@ -22,6 +22,7 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.data.registry import RECIPES
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import starts
+from decentral.experiment.factors import FACTORS
 from decentral.experiment.graphs import topologies
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
@@ -169,6 +170,7 @@ class TopKeys(Top, frozen=True):
     epochs: float = 0.0
     max_rounds: int = 0
     extrapolate: bool | Literal["auto"] = False
+    sweep: list[str] = field(default_factory=list)
     defaults: Literal["0.16.0", "0.17.0"] = FORMER
 
 
@@ -199,6 +201,7 @@ class Experiment(Top, frozen=True, dict=True):
         epochs: If it is not 0, the passes over the samples of all agents, in place of `rounds`.
         max_rounds: If it is not 0, the most rounds of all attempts together, for rounds = "auto".
         extrapolate: Whether the state is extrapolated every few rounds. "auto" does so where it applies.
+        sweep: The step sizes that a study varies around this run. They do not decide its recursion, and it never restarts.
         defaults: The release whose defaults apply to your own data. It is "0.16.0" for a run that began before 0.17.0.
     """
 
@@ -214,6 +217,7 @@ class Experiment(Top, frozen=True, dict=True):
     max_rounds: Annotated[int, Role.STOPPING] = 0
     extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
     defaults: Annotated[Literal["0.16.0", "0.17.0"], Role.FROM_THE_START] = FORMER
+    sweep: Annotated[list[str], Role.FROM_THE_START] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         starts.check(self.x0)
@@ -343,10 +347,19 @@ class Experiment(Top, frozen=True, dict=True):
     @property
     def label(self) -> str | None:
         """The user's name for the method, algorithm.label. It is None if the method has a parameter of that name."""
-        if "label" not in self.algorithm:
+        if "label" not in self.algorithm or self._is_parameter("label"):
             return None
-        parameters = [one.name for one in fields(algorithms.load(self.algorithm["name"])) if one.init]
-        return None if "label" in parameters else self.algorithm["label"]  # type: ignore[no-any-return]
+        return self.algorithm["label"]  # type: ignore[no-any-return]
+
+    @property
+    def factors(self) -> dict[str, float]:
+        """The table algorithm.factors. It is empty if the method has a parameter of that name."""
+        if FACTORS not in self.algorithm or self._is_parameter(FACTORS):
+            return {}
+        return self.algorithm[FACTORS]  # type: ignore[no-any-return]
+
+    def _is_parameter(self, key: str) -> bool:
+        return any(one.init and one.name == key for one in fields(algorithms.load(self.algorithm["name"])))
 
     @property
     def folder(self) -> Path:
@@ -483,6 +496,8 @@ class Experiment(Top, frozen=True, dict=True):
         table = dict(self.algorithm)
         if self.label is not None:
             del table["label"]
+        if FACTORS in table and not self._is_parameter(FACTORS):
+            del table[FACTORS]
         estimator = table.pop("estimator", "full")
         return algorithms.build(table), estimators.build(named(estimator, "algorithm.estimator"))
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from decentral import algorithms
 from decentral.experiment import Experiment
+from decentral.experiment.factors import FACTORS
 from decentral.experiment.parsing import as_plain_data, override
 from decentral.report.reading.runs import flat
 
@@ -54,7 +55,9 @@ def dropped_keys(
     label = experiment.label or method.label
     for key, value in lost.items():
         parts = key.split(".")
-        if parts[0] == "algorithm" and parts[1] not in own_keys:
+        if key.startswith(f"algorithm.{FACTORS}."):
+            yield Dropped(key, label, "there is no such key")
+        elif parts[0] == "algorithm" and parts[1] not in own_keys:
             yield Dropped(f"algorithm.{parts[1]}", label, "there is no such key")
         elif key not in taken and key in given:
             yield Dropped(key, actual["algorithm.compressor.name"], "there is no such key")

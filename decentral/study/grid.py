@@ -38,6 +38,7 @@ from decentral.algorithms.base import open_choices
 from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
 from decentral.experiment import Experiment, parse, shell
+from decentral.experiment.factors import FACTORS
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read, written_table
 from decentral.experiment.paths import expanded, with_expanded_paths
@@ -56,7 +57,7 @@ from decentral.runner.resuming.relabel import relabel
 from decentral.storage import formats
 from decentral.storage.folder import Lock, write_text
 from decentral.storage.records import read_run_record
-from decentral.study import stored_work
+from decentral.study import stored_work, sweeps
 from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
 MOST_RUNS = 100_000
@@ -176,6 +177,8 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     combinations = _combinations(study, first)
     _check_samples(study.samples_per_round, [taken for _, taken in combinations])
     shared = _shared_tables(base, [*file_overrides, *overrides])
+    if "sweep" not in shared and (swept := sweeps.swept_keys(taken for _, taken in combinations)):
+        overrides = [*overrides, ("sweep", swept)]
     dropped: dict[Dropped, list[str]] = {}
     for seed, (written, taken) in itertools.product(seeds, combinations):
         varied = {"seed": seed, **taken}
@@ -211,6 +214,7 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
 def with_stored_defaults(study: Study) -> Study:
     """Return the study with the defaults with which its stored runs began."""
     experiments = stored_work.with_stored_defaults([run.experiment for run in study.runs], study.folder)
+    experiments = sweeps.as_stored(experiments)
     runs = [with_fields(run, experiment=e) for run, e in zip(study.runs, experiments, strict=True)]
     return with_fields(study, runs=runs)
 
@@ -358,8 +362,10 @@ def _combinations(study: StudyTable, base: Experiment) -> list[tuple[dict[str, A
             used |= taken.keys()
             combinations.append((varied, taken))
     for key in set(vary).union(*cases) - used:
-        known = {"name", "estimator", "label"} | {f.name for f in fields(algorithms.load(str(base.algorithm["name"])))}
-        raise ConfigError(f"{key}: no method of this study has such a key{nearest_key(key.split('.')[1], known)}")
+        known = {"name", "estimator", "label", FACTORS}
+        known |= {f.name for f in fields(algorithms.load(str(base.algorithm["name"])))}
+        name = key.removeprefix(f"algorithm.{FACTORS}.").removeprefix("algorithm.").partition(".")[0]
+        raise ConfigError(f"{key}: no method of this study has such a key{nearest_key(name, known)}")
     return combinations
 
 
@@ -370,7 +376,7 @@ def _applies(key: str, varied: Mapping[str, Any], base: Experiment) -> bool:
         return True
     method = algorithms.load(str(varied.get("algorithm.name", base.algorithm["name"])))
     if parts[1] not in {f.name for f in fields(method) if f.init}:
-        return False
+        return parts[1] == FACTORS and (len(parts) == 2 or parts[2] in {f.name for f in fields(method)})
     given = varied.get("algorithm.compressor", base.algorithm.get("compressor", {}))
     name = varied.get("algorithm.compressor.name", given.get("name") if isinstance(given, dict) else given)
     if parts[1] != "compressor" or len(parts) < 3 or parts[2] == "name" or not isinstance(name, str) or ":" in name:

@@ -77,7 +77,7 @@ def tune_study(study: Study, search: Search, workers: int, join: bool, printer: 
     planned = [run.experiment for run in sorted(study.runs, key=lambda run: run.position)]
     seed = planned[0].seed
     place = {"name": study.folder.name, "out": str(study.folder.parent)}
-    cases = [(replace(e, **place), e.algorithm["name"]) for e in planned if e.seed == seed]
+    cases = [(replace(e, sweep=[], **place), e.algorithm["name"]) for e in planned if e.seed == seed]
     samples = search.samples_per_round or study.samples_per_round
     tunings, workers = prepare(cases, replace(search, samples_per_round=samples), workers, join)
     refused = {}

@@ -133,6 +133,8 @@ def tune(
 def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, join: bool) -> tuple[list[Tuning], int]:
     """Check the arguments of `tune`. Return a `Tuning` for each pair of a configuration and a method, and the workers."""
     experiment, trials, goal, samples = cases[0][0], search.trials, search.goal, search.samples_per_round
+    if any(e.factors for e, _ in cases):
+        raise ConfigError("tune chooses the values that algorithm.factors would scale: leave the factors out")
     if any(case.schedule.a for case, _ in cases):
         raise ConfigError("schedule.a fixes the step size: leave it out, and step_size is tuned in place of a/b")
     if trials > MOST_RUNS:

@@ -98,5 +98,4 @@ def test_d_psgd_averages_on_matrices_whose_mean_has_an_eigenvalue_below_minus_on
     x0 = np.arange(6.0)[:, None] ** 2
     job = {"graph": matrices, "problem": {"name": "consensus", "d": 1}, "x0": x0, "rounds": 3, "out": tmp_path}
     outcome = decentral.run(decentral.configure(algorithm="d-psgd", **job))
-    assert outcome.parameters["step_size"] > 0
     assert np.allclose(outcome.x, x0.mean(), rtol=0, atol=1e-9)

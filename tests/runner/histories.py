@@ -101,6 +101,8 @@ EDITS = {
     **each("algorithm.warm_up", 3, None),
     **each("algorithm.decay", 0.1, None),
     **each("algorithm.label", "Ours", None),
+    **each("algorithm.factors", {"step_size": 0.5}, None),
+    **each("sweep", ["step_size"], None),
     **each("problem.micro_batch", 2, None),
     **each("problem.eval_batch", 5, None),
     **each("problem.workers", 1, None),

@@ -98,6 +98,8 @@ def _refuse_unsupported(choice: Choice) -> None:
     options, e = choice.options, choice.experiment
     if e.algorithm.get("compressor", {}).get("name") == "auto":
         raise ConfigError('join does not support compressor "auto": name a compressor, e.g. compressor="quantize"')
+    if e.factors:
+        raise ConfigError("algorithm.factors is for decentral.run: with join, give the values themselves")
     if e.network.burst or not e.network.is_reliable:
         raise ConfigError(
             "[network] simulates lost messages and sleeping agents in decentral.run, and join trains on the real "

@@ -1,0 +1,52 @@
+"""Studies that vary a step size or a factor. Their runs get the key `sweep`, so that nothing else varies with it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from decentral.experiment import Experiment
+from decentral.experiment.factors import FACTORS, STEP_SIZES
+from decentral.experiment.parsing import as_plain_data
+from decentral.roles import flat
+
+NAMING = ("name", "algorithm.label", "graph.label", "tuned")
+"""The keys of a case that describe its run, and do not change it."""
+
+
+def swept_keys(combinations: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the step sizes and factors in which runs differ that are otherwise alike, as keys of [algorithm].
+
+    A study that gives each method or graph its own step size, as `tune` does, has none.
+    """
+    alike: dict[str, list[dict[str, Any]]] = {}
+    for combination in combinations:
+        settings = flat(as_plain_data(combination))
+        steps = {key: value for key, value in settings.items() if _is_step_size(key)}
+        others = {key: value for key, value in settings.items() if key not in steps and key not in NAMING}
+        alike.setdefault(json.dumps(others, sort_keys=True), []).append(steps)
+    swept = set()
+    for first, *rest in alike.values():
+        for steps in rest:
+            swept |= {key for key in {*first, *steps} if first.get(key) != steps.get(key)}
+    return sorted(key.removeprefix("algorithm.") for key in swept)
+
+
+def _is_step_size(key: str) -> bool:
+    table, _, name = key.rpartition(".")
+    if table in ("algorithm", "algorithm.estimator"):
+        return name in STEP_SIZES
+    return table == f"algorithm.{FACTORS}"
+
+
+def as_stored(runs: Sequence[Experiment]) -> list[Experiment]:
+    """Return the runs without `sweep` if the study began without it, as all did up to release 0.17.0."""
+    if not any(e.sweep for e in runs) or any(e.folder.exists() for e in runs):
+        return list(runs)
+    former = [replace(e, sweep=[]) for e in runs]
+    if any(e.folder.exists() for e in former):
+        return former
+    return list(runs)
