@@ -22,13 +22,13 @@ FOREIGN_KEYS = {
     "algorithm.estimator.batch": ("batch_size", "train_batch_size", "per_device_train_batch_size"),
     "rounds": ("num_rounds", "max_steps", "max_iter"),
     "epochs": ("num_epochs", "max_epochs", "num_train_epochs"),
+    "data.objective": ("defaults",),
     "graph.agents": ("num_clients", "num_nodes", "world_size"),
 }
 """Configuration keys, and what other tools call them. Messages point from those names to ours, but never accept them."""
 TOP_LEVEL_KEYS = (
     "name", "seed", "rounds", "max_rounds", "epochs", "out", "target", "dtype", "device", "x0", "published", "faults",
-    "extrapolate", "defaults", "graph", "problem", "data", "algorithm", "record", "transport", "time", "network",
-    "schedule",
+    "extrapolate", "graph", "problem", "data", "algorithm", "record", "transport", "time", "network", "schedule",
 )  # fmt: skip
 """The keys that TOML puts into the last table if they are appended to a file."""
 PACKAGES = {"PIL": "pillow", "sklearn": "scikit-learn"} | dict.fromkeys(("matplotlib", "jinja2"), "matplotlib jinja2")

@@ -290,7 +290,8 @@ Paths are relative to the working directory, except `study.base`. They may begin
 
 If an override selects another method, compressor, estimator, problem, data set, split or graph family, the new one starts
 from its own defaults, and the command lists the keys that it dropped. A new method keeps the estimator and, if it
-takes one, the compressor. A new data set keeps `split`, `weighting` and `fallback`. A new family keeps `agents`, `seed` and `weights`.
+takes one, the compressor. A new data set keeps `split`, `objective`, `weighting` and `fallback`. A new family
+keeps `agents`, `seed` and `weights`.
 A new `estimator.name` keeps `batch`, `steps`, `sampling`, `replacement` and `proportional`, and a new `compressor.name`
 keeps `k` and `fraction`, if it has these keys.
 
@@ -304,7 +305,7 @@ someone else's configuration."""
 def configuration() -> Iterator[str]:
     """Yield the paragraphs of configuration.md."""
     meanings = Meanings()
-    top = {key.name: key for key in fields(decentral.Experiment)}
+    top = {key.name: key for key in fields(decentral.Experiment) if key.name != "objective"}
     yield from ["# Configuration", CONFIGURATION]
     tables = {name: top.pop(name).hint for name in ("graph", "record", "transport", "time", "network", "schedule")}
     fault = get_args(top.pop("faults").hint)[0]
@@ -328,7 +329,7 @@ def configuration() -> Iterator[str]:
     yield meanings.functions("weights", RULES, ["graph"])
 
     common = [
-        Key(name) for name in ("name", "split", "weighting", "fallback", "adopt", "per_rank", "sparse")
+        Key(name) for name in ("name", "split", "objective", "weighting", "fallback", "adopt", "per_rank", "sparse")
     ] + parameters(prepare, ["raw", "seed"])
     yield from ["## `[data]`", meanings.items("data", common)]
     sources = {

@@ -30,7 +30,7 @@ from decentral.experiment.graph_objects import table_of_graph
 from decentral.experiment.object_files import write_once
 from decentral.experiment.parsing import Override, as_plain_data, homes, parse
 from decentral.experiment.paths import expanded, with_expanded_paths
-from decentral.experiment.schema import Experiment, Top
+from decentral.experiment.schema import BENCHMARK, TOP_KEYS, Experiment, Top
 from decentral.networks.losses import LOSSES
 from decentral.networks.task import Task
 from decentral.problems import resolved
@@ -120,11 +120,11 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
     elif hasattr(table.get("x0"), "shape"):
         table["x0"] = _save_start(as_array(table["x0"]), out)
     short = homes(table.get("algorithm"), table.get("problem"))
-    top_keys = set(Experiment.__struct_fields__)
+    top_keys = set(TOP_KEYS)
     top_keys -= {"epochs", "max_rounds", "extrapolate"} & short.keys()  # A user's class may have such a key.
     for key in [key for key in table if key not in top_keys]:
         if key not in short:
-            _refuse(key, table, {*Experiment.__struct_fields__, *short})
+            _refuse(key, table, {*TOP_KEYS, *short})
         if len(short[key]) == 1 and isinstance(home := table.setdefault(short[key][0], {}), dict):
             if key in home:
                 values = f"in {short[key][0]} ({home[key]!r}) and at the top level ({table[key]!r})"
@@ -137,7 +137,8 @@ def _passes_floats(table: dict[str, Any]) -> bool:
     """Whether the targets y are floats, and go to a loss of the user's own."""
     data = _table("data", table["data"])
     loss = _table("problem", table.get("problem", {})).get("loss", table.get("loss", LOSSES[0]))
-    if loss in LOSSES or "y" not in data or "classes" in data or table.get("published"):
+    is_benchmark = data.get("objective", table.get("objective")) == BENCHMARK
+    if loss in LOSSES or "y" not in data or "classes" in data or is_benchmark:
         return False
     return bool(as_array(data["y"]).dtype.kind == "f")
 

@@ -1,15 +1,16 @@
-"""The defaults for a user's own data. They give the model of scikit-learn on the pooled rows.
+"""The two objectives of data.objective, which are sets of defaults.
 
-                              own data                 benchmark data, and published = true
+                              "pooled"                 "benchmark"
     data.weighting            "samples"                "equal"
-    data.intercept            "free"                   false; "free" for diabetes
+    data.intercept            "free"                   false
     data.intercept = true     is "free"                is "penalized"
     problem.l2                1/n                      0.1
     problem.precondition      "auto"                   false
     numbers as targets        stay numbers             two values become ±1
 
-Benchmark data are the named sets, LibSVM text, and a task that the run partitions. Only the set-up can tell the last two
-from own data. So a configuration has `defaults` = CURRENT and leaves these keys open, and the functions here read them.
+The first gives the model of scikit-learn on the pooled rows, and the second that of the papers. With "auto", the data decide.
+Named and synthetic sets have the second, though diabetes gets a free intercept. So has a task that the run partitions other
+than by group, which only the set-up can tell. All other data have the first.
 """
 
 from __future__ import annotations
@@ -22,26 +23,42 @@ from msgspec.structs import replace
 
 from decentral import problems
 from decentral.data.dataset import FREE, PENALIZED
-from decentral.experiment.schema import CURRENT, FORMER, Experiment
+from decentral.errors import ConfigError, unknown
+from decentral.experiment.schema import BENCHMARK, BY_FORMAT, OBJECTIVE, OBJECTIVES, POOLED, Experiment
 from decentral.problems import AUTO, PRECONDITION
 
 
-def with_defaults(e: Experiment, given: Mapping[str, Any]) -> Experiment:
-    """Return a parsed experiment with the defaults for its data. `given` is the configuration as the user wrote it."""
-    if not e.may_have_own_data or given.get("defaults") == FORMER:
-        return with_former_defaults(e)
+def pop_objective(content: dict[str, Any]) -> str:
+    """Remove data.objective from a configuration, and return its value. It concerns no reader of data."""
+    objective = content.get("data", {}).pop("objective", AUTO)
+    if objective not in (*OBJECTIVES, BY_FORMAT):
+        raise ConfigError(unknown(OBJECTIVE, objective, OBJECTIVES))
+    return str(objective)
+
+
+def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Experiment:
+    """Return a parsed experiment with the defaults of an objective. `given` is the configuration as the user wrote it."""
+    if objective == POOLED and not (e.names_data or e.is_task):
+        raise ConfigError(
+            f'{OBJECTIVE} = "{POOLED}" needs samples, and problem "{e.problem["name"]}" has none: remove it'
+        )
+    if objective == BENCHMARK or not (e.may_have_own_data or objective == POOLED):
+        return as_benchmark(e)
+    e = replace(e, objective=objective)
     problem = dict(e.problem)
     written = given.get("problem", {})
-    if problem["name"] in problems.LINEAR and not e.is_on_named_data:
+    if problem["name"] in problems.LINEAR and e.has_own_data:
         if written.get("l2", AUTO) == AUTO:
             problem["l2"] = AUTO
         if problems.can_precondition(problem):
             problem[PRECONDITION] = written.get(PRECONDITION, AUTO)
-    return replace(e, defaults=CURRENT, problem=problem)
+        if e.published and problem.get(PRECONDITION) == AUTO:  # It is our addition to the method.
+            problem[PRECONDITION] = False
+    return replace(e, problem=problem)
 
 
-def with_former_defaults(e: Experiment) -> Experiment:
-    """Return the experiment with the defaults of benchmark data, which all data had up to 0.16.0. It has that release's digest."""
+def as_benchmark(e: Experiment) -> Experiment:
+    """Return the experiment with the objective "benchmark", which all data had up to 0.16.0. It has that release's digest."""
     data = e.data
     if data.get("weighting") == "equal" or data.get("intercept") == PENALIZED:
         data = copy(data)  # It may hold the samples of this rank.
@@ -52,12 +69,12 @@ def with_former_defaults(e: Experiment) -> Experiment:
     problem = e.problem
     if problem["name"] in problems.LINEAR:
         problem = problems.resolved(problem)
-    return replace(e, defaults=FORMER, problem=problem, data=data)
+    return replace(e, objective=BENCHMARK, problem=problem, data=data)
 
 
 def intercept_of(e: Experiment) -> Any:
     """Return the value of data.intercept for the readers. True is a penalized constant."""
-    if e.defaults == FORMER or e.problem["name"] not in problems.LINEAR:
+    if e.objective == BENCHMARK or e.problem["name"] not in problems.LINEAR:
         return e.data.get("intercept", False)
     intercept = e.data.get("intercept", FREE)
     if intercept is True:

@@ -23,11 +23,11 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import MAX_DIGITS, ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
-from decentral.experiment import auto_rounds, factors, own_data, written
+from decentral.experiment import auto_rounds, factors, objective_migration, own_data, written
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
-from decentral.experiment.schema import FORMER, TABLES, Experiment, Fault, TopKeys, toml_values
+from decentral.experiment.schema import TABLES, TOP_KEYS, Experiment, Fault, TopKeys, toml_values
 from decentral.kernels import devices
 from decentral.kinds import kind_of
 from decentral.networks import task_loading
@@ -68,19 +68,12 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
     table = read(path)
     overrides = list(overrides)
     is_stored = Path(path).name == "config.toml" and Path(path).with_name("run.json").is_file()
-    if is_stored and _began_with_former_defaults(table):
-        table["defaults"] = FORMER
+    if is_stored:
+        objective_migration.state_objective(table)
     experiment = parse(table, overrides, Path(path).stem, say)
     if is_stored:
         return _with_recorded_origins(experiment, table, overrides, Path(path).parent)
     return experiment
-
-
-def _began_with_former_defaults(stored: dict[str, Any]) -> bool:
-    """Whether the config.toml of a run folder lacks the key `defaults` where a new run has it."""
-    tables = {key: named(stored.get(key, {}), key) for key in ("problem", "data")}
-    outline = Experiment(name="stored", published=bool(stored.get("published")), **tables)  # type: ignore[arg-type]
-    return "defaults" not in stored and outline.may_have_own_data
 
 
 def _with_recorded_origins(e: Experiment, table: dict[str, Any], overrides: list[Override], folder: Path) -> Experiment:
@@ -211,9 +204,11 @@ def parse(
     for section, key in SHORT.items():
         if isinstance(content.get(section), str):
             content[section] = {key: content[section]}
+    objective_migration.replace_defaults(content)
     messages = list(override(content, overrides))
     content = with_expanded_paths(content)
     _check_top_level(content)
+    objective = own_data.pop_objective(content)
     content["graph"] = _graph(content.get("graph", {}))
     content.get("transport", {}).pop("calls", None)  # old run folders have this key
     faults = content.pop("faults", [])
@@ -248,7 +243,7 @@ def parse(
         experiment = _with_defaults(
             Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built)
         )
-    experiment = own_data.with_defaults(experiment, content)
+    experiment = own_data.with_defaults(experiment, objective, content)
     if of_metrics := kind.metric_defaults(experiment.metrics, named(content.get("problem", {}), "problem")):
         experiment = replace(experiment, problem=experiment.problem | of_metrics)
     if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):
@@ -286,11 +281,11 @@ def _check_top_level(content: dict[str, Any]) -> None:
     if "study" in content:
         raise ConfigError('the configuration has a table [study]: use "decentral study", or --set study= for one run')
     for key in content:
-        if key not in Experiment.__struct_fields__:
+        if key not in TOP_KEYS:
             if tables := homes(content.get("algorithm"), content.get("problem")).get(key):
                 guesses = " or ".join(f"{table}.{key}" for table in tables)
                 raise ConfigError(f'"{key}" is not a top-level key; did you mean {guesses}?')
-            raise ConfigError(unknown_key("top-level key", key, Experiment.__struct_fields__))
+            raise ConfigError(unknown_key("top-level key", key, TOP_KEYS))
     if content.get("epochs") and "rounds" in content:
         raise ConfigError(
             "rounds and epochs both set the length of the run: remove one, with --set epochs= or --set rounds="
@@ -316,7 +311,7 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
         keys["algorithm"] = ["estimator", factors.FACTORS, *(f.name for f in fields if f.init)]
     # A newer key that another table has too, such as the loss of a neural network, stays that table's.
     newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.SHARED_KEYS}
-    newer["data"] = ["weighting"]
+    newer["data"] = ["weighting", "objective"]
     newer["time"] = keys["time"]
     keys["time"] = ["t_g", "t_c", "t_server"]
     newer["record"] = keys["record"]
@@ -429,7 +424,7 @@ def _component(value: Any, given: Any) -> dict[str, Any]:
 
 CHOICES = {
     "problem.name": ("logistic", ()),
-    "data.name": ("synthetic", ("split", "fallback", "weighting")),
+    "data.name": ("synthetic", ("split", "fallback", "weighting", "objective")),
     "data.split.name": ("iid", ()),
     "algorithm.name": ("", ("estimator", "compressor", factors.FACTORS)),
     "algorithm.estimator.name": ("full", ()),

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final, Literal
 
 import tomli_w
 from msgspec import Struct, field, to_builtins
+from msgspec.structs import force_setattr
 
 from decentral import algorithms, estimators, problems
 from decentral.algorithms.run_length import UNLIMITED
@@ -91,9 +92,13 @@ class RecordTable(Struct, frozen=True):
 
 
 WEIGHTINGS = ("equal", "samples")
-FORMER: Final = "0.16.0"
-CURRENT: Final = "0.17.0"
-"""The values of the key `defaults`; see `own_data`."""
+OBJECTIVE = "data.objective"
+BENCHMARK: Final = "benchmark"
+POOLED: Final = "pooled"
+OBJECTIVES = (problems.AUTO, POOLED, BENCHMARK)
+"""The values of data.objective; see `own_data`."""
+BY_FORMAT: Final = "0.17.0"
+"""The objective of a run that this release began on a user's data; see `objective_migration`."""
 LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
 """The declaration of algorithm.label, which no class has as a field."""
 
@@ -171,7 +176,6 @@ class TopKeys(Top, frozen=True):
     max_rounds: int = 0
     extrapolate: bool | Literal["auto"] = False
     sweep: list[str] = field(default_factory=list)
-    defaults: Literal["0.16.0", "0.17.0"] = FORMER
 
 
 class Experiment(Top, frozen=True, dict=True):
@@ -201,8 +205,8 @@ class Experiment(Top, frozen=True, dict=True):
         epochs: If it is not 0, the passes over the samples of all agents, in place of `rounds`.
         max_rounds: If it is not 0, the most rounds of all attempts together, for rounds = "auto".
         extrapolate: Whether the state is extrapolated every few rounds. "auto" does so where it applies.
+        objective: The key data.objective, which `data` lacks.
         sweep: The step sizes that a study varies around this run. They do not decide its recursion, and it never restarts.
-        defaults: The release whose defaults apply to your own data. It is "0.16.0" for a run that began before 0.17.0.
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -216,10 +220,12 @@ class Experiment(Top, frozen=True, dict=True):
     epochs: Annotated[float, Role.STOPPING] = 0.0
     max_rounds: Annotated[int, Role.STOPPING] = 0
     extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
-    defaults: Annotated[Literal["0.16.0", "0.17.0"], Role.FROM_THE_START] = FORMER
+    objective: str = BENCHMARK
     sweep: Annotated[list[str], Role.FROM_THE_START] = field(default_factory=list)
 
     def __post_init__(self) -> None:
+        if self.objective == "0.16.0":  # A pickle of 0.17.0 has its key `defaults` in this place.
+            force_setattr(self, "objective", BENCHMARK)
         starts.check(self.x0)
         for key, value, least in (
             ("rounds", self.most_rounds, 0),
@@ -320,17 +326,15 @@ class Experiment(Top, frozen=True, dict=True):
 
     @property
     def may_have_own_data(self) -> bool:
-        """Whether the key `defaults` can matter; see `own_data`."""
-        if self.published:
-            return False
+        """Whether data.objective = "auto" may differ from "benchmark"; see `own_data`."""
         if self.data.get("name") == "diabetes":
             return self.problem.get("name") in problems.LINEAR
         return self.is_task or (self.names_data and not self.is_on_named_data)
 
     @property
     def has_own_data(self) -> bool:
-        """Whether the defaults for a user's own data apply."""
-        return self.defaults == CURRENT and not self.is_on_named_data
+        """Whether the defaults of the pooled objective apply. For a task, the set-up may still decide against them."""
+        return self.objective == POOLED or (self.objective != BENCHMARK and not self.is_on_named_data)
 
     @property
     def weights_by_samples(self) -> bool:
@@ -388,8 +392,9 @@ class Experiment(Top, frozen=True, dict=True):
         for entry, fault in zip(table["faults"], self.faults, strict=True):
             drop_new_defaults(entry, fault, "faults")
         drop_new_defaults(table, self, "")
-        if self.may_have_own_data:  # Otherwise `parse` would take today's.
-            table["defaults"] = self.defaults
+        table.pop("objective", None)
+        if self.may_have_own_data or self.objective == POOLED:
+            put(table, OBJECTIVE, self.objective)
         if self.epochs:
             del table["rounds"]
         for key in ("data", "faults"):
@@ -429,8 +434,10 @@ class Experiment(Top, frozen=True, dict=True):
         table["device"] = table["device"].partition(":")[0]
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]
-        if table.get("defaults") == FORMER:
-            del table["defaults"]
+        if self.objective != POOLED:  # These keep the digests of earlier releases.
+            put(table, OBJECTIVE, None)
+        if self.objective in (problems.AUTO, BY_FORMAT):
+            table["defaults"] = BY_FORMAT
         if per_agent := sites.is_per_agent(self.data):
             table["data"]["path"] = self._sites_digest()
             if isinstance(test := self.data.get("test"), str):
@@ -488,8 +495,8 @@ class Experiment(Top, frozen=True, dict=True):
     def setting(self) -> str:
         """The keys that determine graph, data and losses, as JSON with the seed last. The method does not affect it."""
         table = json.loads(self.essence)
-        parts = ("problem", "data", "defaults", "graph", "dtype", "seed")
-        return json.dumps([self.gone, *(table.get(part) for part in parts)])
+        parts = ("problem", "data", "graph", "dtype", "seed")
+        return json.dumps([self.gone, self.objective, *(table.get(part) for part in parts)])
 
     def method(self) -> tuple[Any, Any]:
         """Build (algorithm, estimator) from [algorithm]. Raises ConfigError for unknown names and parameters."""
@@ -500,6 +507,10 @@ class Experiment(Top, frozen=True, dict=True):
             del table[FACTORS]
         estimator = table.pop("estimator", "full")
         return algorithms.build(table), estimators.build(named(estimator, "algorithm.estimator"))
+
+
+TOP_KEYS = tuple(key for key in Experiment.__struct_fields__ if key != "objective")
+"""The top-level keys of a file."""
 
 
 def copy_digest(source: Experiment, target: Experiment) -> None:

@@ -87,5 +87,5 @@ def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
     setting = f"{e.setting} {variant}"
     if _last.setting != setting:
         _last.previous = None
-        _last = Cache(setting, (e.problem, e.dtype, e.gone, e.defaults, variant, has_free_intercept(e)), _last)
+        _last = Cache(setting, (e.problem, e.dtype, e.gone, e.objective, variant, has_free_intercept(e)), _last)
     return _last

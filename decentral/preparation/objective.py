@@ -13,33 +13,36 @@ from decentral.data.dataset import FREE, PENALIZED
 from decentral.data.rank_samples import is_per_rank
 from decentral.experiment import Experiment, own_data
 from decentral.experiment.assembly import Data
-from decentral.experiment.schema import FORMER, adopt_essence
+from decentral.experiment.schema import BENCHMARK, BY_FORMAT, POOLED, adopt_essence
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import AUTO, PRECONDITION
 from decentral.problems.pooled import weights_of
+from decentral.registry import named
 
 
 def for_source(e: Experiment, source: Any, graph: Graph, ranks: Ranks) -> Experiment:
-    """Give benchmark data their defaults, and a given step size the coordinates that it was chosen for. COLLECTIVE."""
-    if e.defaults == FORMER:
+    """Settle the objective, and give a given step size the coordinates that it was chosen for. COLLECTIVE."""
+    if e.objective == BENCHMARK:
         return e
     if e.kind.is_task:
         return for_task(e, source)
-    if _is_libsvm(e, graph, ranks):
-        return _in_same_folder(own_data.with_former_defaults(e), e)
+    if e.objective == BY_FORMAT and _is_libsvm(e, graph, ranks):
+        return _in_same_folder(own_data.as_benchmark(e), e)
     if keeps_coordinates(e):
         return with_problem(e, e.problem | {PRECONDITION: False})
     return e
 
 
 def for_task(e: Experiment, task: Any) -> Experiment:
-    """Give a task that the run partitions the defaults of benchmark data."""
-    if e.kind.is_task and not task.has_sites:
-        return _in_same_folder(own_data.with_former_defaults(e), e)
-    return e
+    """Give the objective "benchmark" to a task whose partition is simulated. Sites and groups are the user's own."""
+    if not e.kind.is_task or e.objective == POOLED or task.has_sites:
+        return e
+    if e.objective == AUTO and named(e.data.get("split", {}), "data.split").get("name") == "group":
+        return e
+    return _in_same_folder(own_data.as_benchmark(e), e)
 
 
 def keeps_coordinates(e: Experiment) -> bool:

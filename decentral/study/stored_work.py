@@ -9,19 +9,24 @@ import math
 from collections.abc import Sequence
 from pathlib import Path
 
-from decentral.experiment import Experiment, own_data
-from decentral.experiment.schema import FORMER
+from decentral.experiment import Experiment
+from decentral.experiment.objective_migration import as_in_0_16, as_in_0_17, objective_in
+from decentral.experiment.schema import BENCHMARK, BY_FORMAT
 from decentral.runner.resuming.resume import OUTDATED, doubt_about, move_to_outdated
 from decentral.storage.folder import Lock
-from decentral.storage.records import read_run_record, read_settings
+from decentral.storage.records import read_run_record
 
 
 def with_stored_defaults(runs: Sequence[Experiment], folder: Path) -> list[Experiment]:
-    """Return the runs with the former defaults if all stored runs in the folder have these."""
-    stored = {_defaults_of(path.parent) for path in folder.glob("*/run.json")}
-    if stored != {FORMER}:
+    """Return the runs with the objectives of the release that began the stored runs in the folder."""
+    stored = {objective_in(path.parent) for path in folder.glob("*/run.json")}
+    if stored == {BENCHMARK}:
+        return [as_in_0_16(e) for e in runs]
+    if BY_FORMAT not in stored:
         return list(runs)
-    return [own_data.with_former_defaults(e) for e in runs]
+    if stored <= {BENCHMARK, BY_FORMAT}:
+        return [as_in_0_17(e) for e in runs]
+    return [as_in_0_17(e) if objective_in(e.folder) == BY_FORMAT else e for e in runs]
 
 
 def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
@@ -33,7 +38,8 @@ def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
     def doubt() -> str:
         for path in sorted(folder.glob("*/run.json")):
             record = read_run_record(path.parent)
-            if _defaults_of(path.parent) != e.defaults or (is_helper and not record.other_version):
+            has_other_digests = (objective_in(path.parent) == BENCHMARK) != (e.objective == BENCHMARK)
+            if has_other_digests or (is_helper and not record.other_version):
                 continue
             if why := doubt_about(e, record):
                 return why
@@ -48,7 +54,3 @@ def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
             move_to_outdated(folder, why)
     finally:
         lock.release()
-
-
-def _defaults_of(folder: Path) -> str:
-    return str(read_settings(folder).get("defaults", FORMER))

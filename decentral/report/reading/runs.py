@@ -23,6 +23,7 @@ from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import UNRELAXED
 from decentral.errors import ConfigError, listed, nearest, unknown
 from decentral.experiment import marks, shell
+from decentral.experiment.objective_migration import for_comparison
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS
@@ -112,7 +113,7 @@ class Run:
         """
         files = {f"{table}.file": digest for table, digest in self.run_record.files.items()}
         try:
-            return flat(tomllib.loads(self.config)) | files | self.run_record.problem.settled
+            return for_comparison(flat(tomllib.loads(self.config))) | files | self.run_record.problem.settled
         except (ValueError, RecursionError):
             return {}
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
-from decentral.experiment.schema import FORMER
+from decentral.experiment.objective_migration import with_objective
 from decentral.networks.task_loading import is_object
 from decentral.preparation import inputs
 from decentral.roles import Hashed, Role, put
@@ -22,8 +22,6 @@ from decentral.storage.run_record import RunRecord
 
 TASK = "problem.task"
 EDGE_UPDATE = "algorithm.edge_update"
-UNSTATED = {"defaults": FORMER}
-"""What a configuration means that was stored before this key existed."""
 
 
 def origin(e: Experiment, other_values: Mapping[str, Any] | None = None) -> str:
@@ -53,7 +51,7 @@ def role_of(e: Experiment, key: str) -> Role | None:
 
 def family(e: Experiment, settings: Mapping[str, Any]) -> str:
     """Return a text that is equal for settings whose runs may continue each other. They have the method of `e`."""
-    decisive = {key: value for key, value in {**UNSTATED, **settings}.items() if e.roles.of(key) is Role.FROM_THE_START}
+    decisive = {key: value for key, value in with_objective(settings).items() if e.roles.of(key) is Role.FROM_THE_START}
     return json.dumps(decisive, sort_keys=True)
 
 
@@ -82,7 +80,7 @@ class StoredRun:
     @cached_property
     def differing(self) -> dict[str, Role | None]:
         """The keys that have another value, with their roles."""
-        asked, stored = {**UNSTATED, **self.e.settings}, {**UNSTATED, **self.settings}
+        asked, stored = with_objective(self.e.settings), with_objective(self.settings)
         keys = [key for key in asked | stored if asked.get(key) != stored.get(key)]
         if self.has_other_object:
             keys.remove(TASK)

@@ -1,48 +1,60 @@
-"""Resume a run that began before its data had the defaults of `experiment.own_data`.
+"""Resume a run that began when its configuration described another objective; see `experiment.objective_migration`.
 
-The same configuration now describes another objective, and so names another folder. The stored run keeps its own.
+The stored run keeps its own objective, which may name another folder.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from glob import escape
 from pathlib import Path
 
 from decentral import logs
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, own_data
-from decentral.experiment.schema import FORMER
+from decentral.experiment import Experiment, objective_migration
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
+from decentral.problems import AUTO
 from decentral.runner.resuming.changed_inputs import StoredRun
 from decentral.storage.checkpoint import Checkpoint, checkpoints
-from decentral.storage.records import DONE, read_run_record, read_settings
+from decentral.storage.records import DONE, read_run_record
 
 log = logs.Logger(__name__)
 
 
 def to_resume(e: Experiment, ranks: Ranks, accept_changes: bool = False) -> Experiment:
-    """Return `e`, or `e` with the former defaults if only that has stored work to continue. COLLECTIVE."""
-    if e.defaults == FORMER or not ranks.share(lambda: _may_have_former_run(e)):
+    """Return `e`, or `e` with the objective of an earlier release if only that has stored work to continue. COLLECTIVE."""
+    if e.objective != AUTO:
         return e
-    former = sites.agreed(own_data.with_former_defaults(e), ranks)
-    if not ranks.share(lambda: _has_work(former, accept_changes) and not _has_work(e, accept_changes)):
-        return e
-    if ranks.rank == 0:
-        log.info(f"the stored run keeps the defaults of {FORMER}. Without --resume, a new run starts with today's")
-    return former
+    stored = ranks.share(lambda: _stored_objectives(e))
+    for earlier in (objective_migration.as_in_0_17(e), objective_migration.as_in_0_16(e)):
+        if earlier.objective not in stored:  # This spares most runs a second digest of their files.
+            continue
+        earlier = sites.agreed(earlier, ranks)
+        if ranks.share(partial(_is_only_one_with_work, earlier, e, accept_changes)):
+            if ranks.rank == 0:
+                log.info("the stored run keeps the objective with which it began. Without --resume, a new run starts")
+            return earlier
+    return e
 
 
 def _namesakes(e: Experiment) -> list[Path]:
     return sorted(Path(e.out).glob(f"{escape(e.name)}-????????"))
 
 
-def _may_have_former_run(e: Experiment) -> bool:
-    """This spares most runs a second digest of their files."""
-    if read_run_record(e.folder):
-        return False
-    return any(read_settings(folder).get("defaults", FORMER) == FORMER for folder in _namesakes(e))
+def _stored_objectives(e: Experiment) -> list[str]:
+    """Return the objectives of the runs that `e` may continue."""
+    folders = [e.folder]
+    if not read_run_record(e.folder):
+        folders = _namesakes(e)
+    return [objective_migration.objective_in(folder) for folder in folders]
+
+
+def _is_only_one_with_work(earlier: Experiment, e: Experiment, accept_changes: bool) -> bool:
+    if earlier.folder == e.folder and read_run_record(e.folder):
+        return True
+    return _has_work(earlier, accept_changes) and not _has_work(e, accept_changes)
 
 
 def _has_work(e: Experiment, accept_changes: bool) -> bool:

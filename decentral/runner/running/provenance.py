@@ -18,7 +18,7 @@ from decentral.errors import Advisory
 from decentral.estimators.site_batches import each_agent, has_site_batches
 from decentral.experiment import Experiment, marks
 from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
-from decentral.experiment.schema import CURRENT
+from decentral.experiment.schema import BENCHMARK
 from decentral.graph import summary
 from decentral.kinds import kind_of
 from decentral.loop import Setup
@@ -92,7 +92,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     )  # fmt: skip
     problem.content |= kind.problem_entries(setup.problem)
     problem.description = objective.describe(e, setup)
-    if e.defaults == CURRENT:
+    if e.objective != BENCHMARK:
         problem.settled = objective.settled_keys(e, setup)
     if data and data.dataset.y.ndim > 1:
         problem.target_shape = data.dataset.y.shape[1:]
