@@ -74,6 +74,13 @@ def to_float(bits: Array) -> Array:
     return (bits.astype(np.uint32) << 16).view(np.float32)
 
 
+def rounding_errors(x: Array, unit: Array, dither: Array) -> Array:
+    """Return x − Δ a in float64, for arrays on the host. A block that is left out counts as sent with a = 0."""
+    spacing = np.where(unit < INVALID, to_float(unit), 0).astype(np.float64)
+    rounded = _integers(x, slice(None), unit, dither) * spacing[:, None]
+    return x - rounded.reshape(-1)[: len(x)]
+
+
 def plain_propose(x: Array, reach: Array, unit: Array) -> None:
     """Write this partner's Δ to `unit`."""
     largest = np.abs(_blocks(x)).max(axis=1)

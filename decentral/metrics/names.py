@@ -3,8 +3,8 @@
 In the formulas, x_i is the model of agent i, x̄ the average of the N models, f_i the local loss, F the mean of the f_i,
 F* its minimum and x* its minimizer. A nonsmooth term is added to the losses, and the gradient mapping then replaces ∇F.
 
-total_error and energy are read from arrays of shape (n, 1) with these names in the method's state, and stay empty for
-other methods. Metrics that begin with "test" use the test set and omit the regularizer.
+total_error and energy are read from arrays of shape (n, 1) with these names in the method's state. A run of another
+method warns that it lacks them. Metrics that begin with "test" use the test set and omit the regularizer.
 """
 
 METRICS = {
@@ -15,6 +15,7 @@ METRICS = {
     "error_rate": "share of the training samples that x̄ misclassifies, mean over agents; for problems with classes",
     "loss_agents": "f_i(x_i), loss of each agent's own model on its own samples, mean over agents",
     "loss_worst": "max_i f_i(x_i), largest loss of an agent's own model on its own samples",
+    "compression_error": "‖v − C(v)‖², summed over the vectors v that an agent has compressed in the round, mean over agents",
     "total_error": "squared norm of the error-feedback residual, summed over rounds, mean over agents; for sa-pef and ef",
     "energy": "total cost of the sent entries, of which the cheapest costs 1, mean over agents; for sa-pef and ef with cwmp",
     "test_loss": "loss of x̄ on the test set",
@@ -42,8 +43,12 @@ TEST_GROUPS = ("test", "test_agents", "test_worst")
 """For a task: its test loss and all its own metrics, of x̄ or of the agents' models. Without a test set, its loss."""
 OF_MEAN = ("grad_norm_sq", "consensus", "gap", "loss", "error_rate")
 """The metrics that need x̄, besides those on the test set."""
-TOLD = ("total_error", "energy")
-"""Metrics that the state of a method holds, summed over the rounds."""
+COMPRESSION_ERROR = "compression_error"
+TOLD = {
+    "total_error": 'only "sa-pef" and "ef" keep it. Every method has "compression_error"',
+    "energy": 'only "sa-pef" and "ef" keep it, with the compressor "cwmp"',
+}
+"""Metrics that the state of a method holds, summed over the rounds. Each has the reason why other methods lack it."""
 
 
 def tests_agents(name: str) -> bool:

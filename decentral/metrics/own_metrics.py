@@ -6,12 +6,14 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
 from decentral.errors import ConfigError
+from decentral.metrics.of_state import StateMetric, reads_state
 from decentral.problems.nonsmooth import checked_call
 from decentral.registry import own_function
 from decentral.state import Array
 
-OwnMetric = Callable[[Array], Array]
+ModelMetric = Callable[[Array], Array]
 """Maps the models of all agents, shape (N, d), to a number."""
+OwnMetric = ModelMetric | StateMetric
 
 
 def by_column(metrics: Iterable[str], taken: Collection[str] = ()) -> dict[str, str]:
@@ -29,5 +31,9 @@ def load(metrics: Iterable[str]) -> dict[str, OwnMetric]:
     loaded: dict[str, OwnMetric] = {}
     for column, entry in by_column(metrics).items():
         what = f'metric "{entry}"'
-        loaded[column] = partial(checked_call, own_function(entry, what), what, ())
+        function = own_function(entry, what)
+        if reads_state(function):
+            loaded[column] = StateMetric(function, what)
+        else:
+            loaded[column] = partial(checked_call, function, what, ())
     return loaded

@@ -1,7 +1,7 @@
 """Compute the rows of the trace. The communication for it is not counted as traffic of the method.
 
 `snapshots` keeps the iterates, and `shared_models` averages them. `of_mean` and `of_agents` have the classes of most metrics.
-When to stop is the runner's decision.
+`of_state` has those that cannot wait. When to stop is the runner's decision.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ import numpy as np
 
 from decentral.kinds import kind_of
 from decentral.kinds.base import Evaluator
-from decentral.metrics import of_agents, of_mean, own_metrics
-from decentral.metrics.names import METRICS, TOLD, WORST
+from decentral.metrics import of_agents, of_mean, of_state, own_metrics
+from decentral.metrics.names import COMPRESSION_ERROR, GAPS, METRICS, TOLD, WORST
 from decentral.metrics.objective import Objective
 from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.snapshots import Snapshot, Snapshots
@@ -62,6 +62,7 @@ class Metrics:
         is_isolated: Whether the mean over the agents' own models replaces each metric of x̄.
         compares_final: Whether the last row also sets `final_losses`, if it needs x̄.
         final_losses: The losses of x̄ and of the agents' models on the same test samples.
+        compression_error: That of the round of the next snapshot, or NaN if it is unknown.
         beyond: For each snapshot of the last flush, a positive number if an entry exceeds the limit or is NaN.
     """
 
@@ -89,6 +90,8 @@ class Metrics:
         if is_task:
             self._required = ("consensus",)
         self._sums: Sums = getattr(self.evaluator, "sums", None) or Sums(self.hood.sum)
+        self._of_state = {name: one for name, one in self.own.items() if isinstance(one, of_state.StateMetric)}
+        self._of_models = {name: one for name, one in self.own.items() if not isinstance(one, of_state.StateMetric)}
         built_in = [name for name in self.names if name not in self.own]
         self._mean_metrics = of_mean.select(built_in, self.objective, self.evaluator)
         self._agent_metrics = of_agents.select(
@@ -97,13 +100,28 @@ class Metrics:
         self._needs_mean = self.keeps_mean or bool(self._mean_metrics)
         self.beyond: Array = np.zeros(0)
         self.final_losses: dict[str, float] = {}
+        self.compression_error = math.nan
 
     @property
     def sends_models(self) -> bool:
         """Whether the ranks exchange more than scalars for a row."""
         visits_sites = any(metric.sends_models for metric in self._agent_metrics)
-        needs_all = bool(self.own) or any(name in self.names for name in WORST.values())
+        needs_all = bool(self._of_models) or any(name in self.names for name in WORST.values())
         return self._needs_mean or visits_sites or needs_all
+
+    @property
+    def reads_state(self) -> bool:
+        """Whether `take` needs a complete state, with no exchange in flight."""
+        return bool(self._of_state)
+
+    def lacking(self, state: Any) -> dict[str, str]:
+        """Return the metrics that cannot be recorded for a method with this state, each with the reason."""
+        reasons = {name: TOLD[name] for name in TOLD if getattr(state, name, None) is None}
+        if self.is_isolated:
+            reasons["error_rate"] = 'its agents have no common model. "test_error" measures their own'
+        if self.objective.f_star is None:
+            reasons |= dict.fromkeys(GAPS, 'the minimum of this problem is unknown. "grad_norm_sq" does not need it')
+        return {name: reason for name, reason in reasons.items() if name in self.names}
 
     def other_bytes(self) -> float:
         """Return the size of an all-reduce that sends as much as a row's statistics and predictions. COLLECTIVE."""
@@ -113,7 +131,10 @@ class Metrics:
         return size
 
     def take(self, k: int, x: Agents, evaluations: Array, seconds: float, state: Any = None) -> None:
-        """Store a snapshot of the iterate after k rounds. If the `snapshots` are then full, flush before the next round."""
+        """Store a snapshot of the iterate after k rounds. If the `snapshots` are then full, flush before the next round.
+
+        COLLECTIVE if a metric `reads_state`.
+        """
         hood = self.hood
         sums = dict.fromkeys(TOLD, np.nan)
         for name in TOLD:
@@ -121,8 +142,19 @@ class Metrics:
                 sums[name] = float(hood.take(getattr(state, name)).sum(dtype=np.float64))
         sums |= {"gradients": evaluations.sum(), "wire_bytes": hood.wire_bytes, "ideal_bits": hood.ideal_bits}
         common = self.shared.common_model(k, x, state, copy=self.snapshots.capacity > 1)
-        self.snapshots.add(Snapshot(k, hood.vectors, seconds, sums, common), x)
+        values = self._state_values(x, state) | {COMPRESSION_ERROR: self.compression_error}
+        finite = {name: value for name, value in values.items() if math.isfinite(value)}
+        self.snapshots.add(Snapshot(k, hood.vectors, seconds, sums, common, finite), x)
         self.statistics.take(state)
+
+    def _state_values(self, x: Agents, state: Any) -> Row:
+        """Return the user's metrics of the state, unless a model has diverged. COLLECTIVE."""
+        if not self._of_state:
+            return {}
+        has_diverged = not np.isfinite(largest(x))
+        if self.hood.max(np.array([float(has_diverged)]))[0]:
+            return {}
+        return {name: metric.value(state, self.hood) for name, metric in self._of_state.items()}
 
     def flush(self, limit: float = np.inf) -> list[Row]:
         """Return the rows of the snapshots taken since the last flush, the same on all ranks. COLLECTIVE.
@@ -162,7 +194,7 @@ class Metrics:
                 is_undefined = name not in self._required and not np.isfinite(values[i])
                 if name in self.names and not is_undefined:
                     row[name] = float(values[i])
-            rows.append(row | self._of_user(x[i]))
+            rows.append(row | snapshot.values | self._of_user(x[i]))
         if "grad_norm_sq_worst" in self.names or ("gap_worst" in self.names and self.objective.f_star is not None):
             self._add_worst(rows, x)
         return rows
@@ -242,15 +274,18 @@ class Metrics:
             self.final_losses = {name: float(loss) for name, loss in losses.items()}
 
     def _of_user(self, x: Agents) -> Row:
-        """Return the user's metrics that are finite. Rank 0 computes them. COLLECTIVE."""
-        if not self.own:
+        """Return the user's metrics of the models that are finite. Rank 0 computes them. COLLECTIVE."""
+        functions = self._of_models
+        if not functions:
             return {}
-        values = np.zeros(len(self.own))
+        values = np.zeros(len(functions))
         if (models := self.hood.collect("agents", x)) is not None:
             is_finite = np.isfinite(largest(models))
-            values[:] = [function(models.astype(np.float64)) if is_finite else np.nan for function in self.own.values()]
+            values[:] = [
+                function(models.astype(np.float64)) if is_finite else np.nan for function in functions.values()
+            ]
         values = self.hood.sum(values)  # All must agree on a target.
-        return {name: float(value) for name, value in zip(self.own, values, strict=True) if np.isfinite(value)}
+        return {name: float(value) for name, value in zip(functions, values, strict=True) if np.isfinite(value)}
 
     def _add_worst(self, rows: list[Row], x: Array) -> None:
         """Add the metrics of the worst agent to the rows in which they are due. COLLECTIVE."""

@@ -6,7 +6,7 @@ They are evaluated together, because a pass over the data for many points costs 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -44,6 +44,8 @@ class Snapshot:
     sums: dict[str, float]
     common: Array | None = None
     """The method's common model (1, d), if that stands for the mean."""
+    values: dict[str, float] = field(default_factory=dict)
+    """The metrics that were evaluated at once, the same on all ranks."""
 
 
 class Snapshots:

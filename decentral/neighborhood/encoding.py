@@ -10,6 +10,7 @@ import numpy as np
 
 from decentral.compressors.identity import Identity
 from decentral.errors import ConfigError, NonFiniteError, listed
+from decentral.neighborhood.error_tally import ErrorTally, squared_norms
 from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
 from decentral.random import Key, Purpose
@@ -32,6 +33,8 @@ class Encoding(LocalOperations):
     """If true, rows that are not finite are sent as zeros and set `deferred_error`, instead of raising NonFiniteError."""
     deferred_error: tuple[int, str] | None = None
     """The round and the message of the first NonFiniteError that `defer_errors` has suppressed."""
+    tally: ErrorTally | None = None
+    """It collects the errors of the compressions, in a round whose `compression_error` is recorded."""
     _clipped: Any = 0  # This becomes a device array once a device has counted.
 
     @contextmanager
@@ -127,7 +130,27 @@ class Encoding(LocalOperations):
                 raise self._diverged(kind, error, k, v, u) from None
             self.deferred_error = self.deferred_error or (k + self.first, str(self._diverged(kind, error, k, v, u)))
             payload = compressor.encode(np.zeros_like(v), key)
-        return Message(kind, payload, compressor, v.shape[1], v.dtype, k, stream)
+        message = Message(kind, payload, compressor, v.shape[1], v.dtype, k, stream)
+        if self.tally is not None and type(compressor) is not Identity:
+            with self.tally.aside():
+                exact = v if u is None else v - u
+                self.note_errors(kind, squared_norms(exact - message.decode()))
+        return message
+
+    def note_errors(self, kind: str, errors: Array) -> None:
+        """Add ‖v − C(v)‖² of each row of a message to the `tally`. Agents that sleep or sit out compress nothing."""
+        assert self.tally is not None
+        errors = self.take(errors)
+        if kind == "agents":
+            senders = self.awake
+            errors = self.awake_rows(errors)
+        else:
+            senders = self.take(self.tail)
+            if self.asynchronous and self.sending_arcs is not None:  # The layout also has the unused arcs.
+                errors = np.where(np.isin(self.arcs, self.sending_arcs), errors, 0.0)
+        if self.asleep is not None:
+            errors = np.where(self.asleep[senders], 0.0, errors)
+        np.add.at(self.tally.of_agents, senders, errors)
 
     def _diverged(
         self, kind: str, error: NonFiniteError, k: int, v: Array | None = None, u: Array | None = None

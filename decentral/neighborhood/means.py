@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.neighborhood.coded_mean import in_order, sum_decoded
+from decentral.neighborhood.coded_mean import encodable, in_order, sum_decoded
 from decentral.neighborhood.encoding import IDENTITY, PURPOSE
+from decentral.neighborhood.error_tally import squared_norms
 from decentral.neighborhood.exchange import Messages
 from decentral.neighborhood.message import Message
 from decentral.neighborhood.traffic import HEADER, Traffic
@@ -89,6 +90,10 @@ class Means(Traffic):
         if back.varying:  # The traffic depends on the result.
             mean = self.tell(back, summation(message, weights)() / whole, k, stream)
             return lambda: mean
+        if (tally := self.tally) is not None and back.name != "identity":
+            with tally.aside(), self.uncounted():  # The reply may come later, and in ranges from several ranks.
+                exact = self.sum_rows(message, weights) / whole
+            self._note_server_error(back, exact, k, stream)
         dtype = message.dtype
         if not isinstance(whole, int):
             dtype = np.promote_types(dtype, whole.dtype)
@@ -195,7 +200,17 @@ class Means(Traffic):
         """
         received, sizes = self._from_server(compressor, x, k, stream)
         self._count(*sizes, down=True)
+        self._note_server_error(compressor, x, k, stream)
         return received
+
+    def _note_server_error(self, compressor: Compressor, x: Array, k: int, stream: int) -> None:
+        """Add the error of a server's compression of x to the `tally`, if there is one."""
+        if self.tally is None:
+            return
+        with self.tally.aside():
+            x = self.give(encodable(self.take(x)))
+            received, _ = self._from_server(compressor, x, k, stream)
+            self.tally.of_server += float(self.take(squared_norms(x - received))[0])
 
     def _from_server(self, compressor: Compressor, x: Array, k: int, stream: int) -> tuple[Array, tuple[Any, Any]]:
         """Return the result of `tell`, and the bytes and ideal bits of its row."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import numpy as np
@@ -17,6 +19,8 @@ HEADER = 16
 class Traffic(Encoding):
     """Counts bytes, bits and vectors. `Neighborhood` describes the counters."""
 
+    _is_counting = True
+
     def count_from(
         self,
         wire_bytes: int = 0,
@@ -30,6 +34,18 @@ class Traffic(Encoding):
         self.wire_bytes, self.ideal_bits, self.vectors, self.down_bytes = wire_bytes, ideal_bits, vectors, down_bytes
         self.begun, self.sent = 0, sent
         self._clipped = saturated
+
+    @contextmanager
+    def uncounted(self) -> Iterator[None]:
+        """Let the messages of this block count as overhead of the metrics, and not as traffic of the method."""
+        counters = self.wire_bytes, self.ideal_bits, self.vectors, self.sent, self._clipped, self.down_bytes
+        others = self.begun, self._round, self.meter, self.tally, self._is_counting
+        self.meter, self.tally, self._is_counting = None, None, False
+        try:
+            yield
+        finally:
+            self.count_from(*counters)
+            self.begun, self._round, self.meter, self.tally, self._is_counting = others
 
     @property
     def saturated(self) -> int:
@@ -47,7 +63,10 @@ class Traffic(Encoding):
     def _count_sent(self, nbytes: int) -> None:
         """Count bytes of the method that go to other ranks, outside of MPI's collective calls."""
         self.sent += nbytes
-        overhead.add_trial(nbytes)
+        if self._is_counting:
+            overhead.add_trial(nbytes)
+        else:
+            overhead.add(nbytes)
 
     def _count(self, nbytes: Any, bits: Any, down: bool = False) -> None:
         """Count one message from each participating local agent, or to each if `down`. Sizes are scalars or one per row."""

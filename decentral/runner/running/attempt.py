@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import signal
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral import logs
 from decentral.data import scratch
-from decentral.errors import DivergedError
+from decentral.errors import ConfigError, DivergedError
+from decentral.experiment.schema import RecordTable
 from decentral.experiment.spacing import log_spacing
 from decentral.loop import rounds
+from decentral.metrics import of_state
 from decentral.metrics.mean_model import Travel
+from decentral.metrics.names import COMPRESSION_ERROR
 from decentral.metrics.rows import largest
 from decentral.metrics.running_statistics import statistics_of
+from decentral.neighborhood.error_tally import ErrorTally
 from decentral.neighborhood.stragglers import Patience
 from decentral.runner.judging.final_checks import End
 from decentral.runner.judging.health import finite
@@ -157,6 +163,8 @@ class Attempt:
         since = self._flushed_at = time.perf_counter()
         if not every:
             self._save_at = since + CHECKPOINT_INTERVAL
+        if COMPRESSION_ERROR in self.metrics.names:
+            states = self._with_compression_errors(states)
 
         for k, state in states:
             self.k, self.state = k, state
@@ -170,8 +178,9 @@ class Attempt:
             must_save = every > 0 and k % every == 0 and k < self.until
             if not (is_recorded or must_save or k >= self._next_beat):
                 continue
-            if is_recorded and self.metrics.shared.travel is Travel.COMMON:
-                self.hood.settle()  # A delayed mean changes the common model.
+            has_common_model = self.metrics.shared.travel is Travel.COMMON  # A delayed mean changes it.
+            if is_recorded and (has_common_model or self.metrics.reads_state):
+                self.hood.settle()
             if is_recorded:
                 x = self.hood.take(state.x)  # waits for a device, which belongs to the time of the rounds
             self.seconds += time.perf_counter() - since
@@ -181,6 +190,33 @@ class Attempt:
                 return ending
             since = time.perf_counter()
         return None
+
+    def _with_compression_errors(self, states: Iterator[tuple[int, Any]]) -> Iterator[tuple[int, Any]]:
+        """Yield the `states`, and measure the compressions of each round that ends with a snapshot."""
+        hood = self.hood
+        while self.k < self.until:
+            if not self._takes_snapshot(self.k + 1):
+                yield next(states)
+                continue
+            hood.settle()  # Deferred work may compress too, and belongs to its own round.
+            tally = hood.tally = ErrorTally(np.zeros(hood.n), aside=self._aside)
+            try:
+                result = next(states)
+                hood.settle()
+            finally:
+                hood.tally = None
+            with self._aside():
+                self.metrics.compression_error = of_state.compression_error(tally, hood)
+            yield result
+
+    @contextmanager
+    def _aside(self) -> Iterator[None]:
+        """Take the time and the traffic of a measurement out of those of the round in which it is made."""
+        began, seconds, waited = time.perf_counter(), self.seconds, self.hood.waited
+        with self._counting("metrics"):
+            yield
+        self.seconds = seconds - (time.perf_counter() - began)
+        self.hood.waited = waited
 
     def _takes_snapshot(self, k: int) -> bool:
         return self.output.records(k) or self.judge.checks.is_due(k)
@@ -230,6 +266,7 @@ class Attempt:
         """Check and record the state from which the rounds start, and return its models."""
         hood, start = self.hood, self.output.start
         list(rows(self.state))  # refuses now what could not be saved later
+        self._check_lacking_metrics()
         if self.clock and not (start and start.kinds):  # A checkpoint with a state has paid for the initialization.
             self.clock.advance()
         if start is not None:
@@ -242,6 +279,19 @@ class Attempt:
         if self._takes_snapshot(self.k):
             self._take_row(x)
         return x
+
+    def _check_lacking_metrics(self) -> None:
+        """Warn of each metric that cannot be recorded. Raise ConfigError if the result would depend on it."""
+        e = self.experiment
+        lacking = self.metrics.lacking(self.state)
+        if set(RecordTable().metrics) <= set(e.record.metrics) and e.record.best != "gap":
+            lacking.pop("gap", None)  # It is a default, which applies where it can.
+        for name, reason in lacking.items():
+            text = f'this run of {self.setup.method.label} has no metric "{name}": {reason}'
+            if name in e.target or name == e.record.best:
+                raise ConfigError(text)
+            log.warning(text)
+            self.output.warnings.append(text)
 
     def _take_row(self, x: Array) -> None:
         with self._counting("metrics"):
