@@ -12,6 +12,7 @@ from decentral import host
 from decentral.cli import tables
 from decentral.cli.printing import Printer
 from decentral.errors import ConfigError, need
+from decentral.experiment.code_objects import with_names
 from decentral.experiment.from_python import graph_table, tables_of
 from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
@@ -44,7 +45,7 @@ def run_study(
 
     Args:
         study: A study file, or its content as a dictionary. That takes the arguments of `configure` and the key "study".
-            It may vary networkx graphs and arrays of data.
+            It may vary classes, functions, networkx graphs and arrays of data.
         workers: The number of processes. 0 uses one per core.
         trials: If it is not 0, each method first gets this many trials in each setting, as with `decentral tune`.
         goal: What the trials minimize, as in `tune`, which also gets `network` and `t_g`.
@@ -94,7 +95,7 @@ def run_study(
 
 def _from_mapping(content: Mapping[str, Any]) -> grid.Study:
     """Build a study from Python values. Graph objects and arrays are saved to files."""
-    keys = dict(content)
+    keys = with_names(dict(content))
     study = keys.pop("study", None)
     if not isinstance(study, Mapping):
         raise ConfigError('the dictionary needs a key "study", e.g. {"vary": {"graph": ["ring:8", "star:8"]}}')

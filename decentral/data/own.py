@@ -3,7 +3,7 @@
     data = { name = "my_data.py:people", params = { year = 2020 } }
 
 The function returns a map-style `torch.utils.data.Dataset` of (sample, target), a pair of them for training and testing, or arrays
-(X, y), where X may be a SciPy sparse matrix.
+(X, y) or (X, y, agent), where X may be a SciPy sparse matrix. It gets the run's `agents` and `seed` if it names them.
 Targets are classes or numbers. For text, they are the code of the next character at each position.
 
 A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that package:
@@ -13,8 +13,10 @@ A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +26,7 @@ from decentral import logs
 from decentral.data import byte_strings, lazy, limits, masks, pixels, scratch, sparse
 from decentral.data.dataset import USE_TASK, Raw
 from decentral.errors import DataError, need
-from decentral.registry import own_function
+from decentral.registry import objects, own_function
 from decentral.registry.seeding import call_seeded
 from decentral.state import Array
 
@@ -33,22 +35,50 @@ REREAD = 64
 """About this many samples of a Dataset are read twice, to see whether they are random."""
 
 
-def own(name: str, params: dict[str, Any], seed: int = 0, regression: bool = False, on_demand: bool = False) -> Raw:
+def own(
+    name: str,
+    params: dict[str, Any],
+    seed: int = 0,
+    regression: bool = False,
+    on_demand: bool = False,
+    agents: int | None = None,
+) -> Raw:
     """Call the user's data function with the keyword arguments `params`, and return its samples and targets as arrays in a `Raw`.
 
     `name` is "file.py:function" or "package.module:function". Whole numbers are classes, unless `regression` is set.
     With `on_demand`, a large Dataset or read-only `numpy.memmap` becomes `lazy.Rows`. Raises ConfigError or DataError.
     """
-    what = f'data.name = "{name}"'
+    what = f'data.name = "{objects.shown(name)}"'
+    if not isinstance(params, dict):
+        raise DataError(f"data.params = {params!r}: give a table with the keyword arguments of the function")
     if not isinstance(regression, bool):
         raise DataError(f"data.regression = {regression!r}: give true or false")
     function = call_seeded(seed, lambda: own_function(name, what))
     try:
-        (X, y), *test = call_seeded(seed, lambda: _sets(function(**params), on_demand))
+        arguments = _of_the_run(function, agents, seed) | params
+        sets, owner = call_seeded(seed, lambda: _sets(function(**arguments), on_demand))
     except DataError as error:
         raise DataError(f"{what}: {error}") from None
     except Exception as error:  # User code may raise anything.
         raise DataError(f"{what} failed: {type(error).__name__}: {' '.join(str(error).split())[:300]}") from error
+    raw = _joined(sets, regression, what)
+    if owner is not None:
+        raw.owner = np.append(owner, owner[:1].repeat(raw.held))  # Test rows belong to no agent, but need an entry.
+    return raw
+
+
+def _of_the_run(function: Callable[..., Any], agents: int | None, seed: int) -> dict[str, int]:
+    """Return those of `agents` and `seed` that a function names, unless `functools.partial` has set them."""
+    named = set(inspect.signature(function).parameters)
+    if isinstance(function, partial):
+        named -= function.keywords.keys()
+    values = {"agents": agents, "seed": seed}
+    return {key: value for key, value in values.items() if key in named and value is not None}
+
+
+def _joined(sets: list[tuple[Array, Array]], regression: bool, what: str) -> Raw:
+    """Return the training set followed by the test set, with targets as classes or as numbers."""
+    (X, y), *test = sets
     held = len(test[0][1]) if test else 0
     if held:
         if X.shape[1] != test[0][0].shape[1]:
@@ -68,8 +98,8 @@ def own(name: str, params: dict[str, Any], seed: int = 0, regression: bool = Fal
     return Raw(X, y.astype(np.int64) if is_float else y, held=held, from_floats=is_float)
 
 
-def _sets(found: Any, on_demand: bool) -> list[tuple[Array, Array]]:
-    """Return (X, y) for each set in the result of a data function."""
+def _sets(found: Any, on_demand: bool) -> tuple[list[tuple[Array, Array]], Array | None]:
+    """Return (X, y) for each set in the result of a data function, and the agent of each training row if it has that."""
     if hasattr(found, "column_names"):
         found = splits(found)
     parts = found if isinstance(found, tuple) and not hasattr(found[0], "shape") else (found,)
@@ -77,13 +107,30 @@ def _sets(found: Any, on_demand: bool) -> list[tuple[Array, Array]]:
         log.warning(
             f"the data function returned {len(parts)} sets: the second is the test set, and later ones are unused"
         )
-    sets = [arrays(parts[0], on_demand)]
+    train, agent = parts[0], None
+    if isinstance(train, tuple) and len(train) == 3:
+        train, agent = train[:2], train[2]
+    sets = [arrays(train, on_demand)]
     if len(parts) > 1:
         try:
             sets.append(arrays(parts[1], on_demand))
         except DataError as error:
             raise DataError(f"in the test set, {error}") from None
-    return sets
+    return sets, None if agent is None else _owners(agent, len(sets[0][1]))
+
+
+def _owners(agent: Any, rows: int) -> Array:
+    """Return the third array of (X, y, agent). `nodes.assigned` matches its values to the graph."""
+    masks.refuse(agent, "agent")
+    owner = byte_strings.decoded(np.asarray(agent), "agent")
+    if owner.dtype == object:  # as a column of text in pandas has
+        owner = np.array(owner.tolist())
+    if owner.shape != (rows,) or owner.dtype.kind not in "iufU":
+        raise DataError(
+            f"it returned (X, y, agent) with {rows} rows, but agent has shape {owner.shape} and type {owner.dtype}: "
+            "return the number or the name of a node for each row"
+        )
+    return owner
 
 
 def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
@@ -121,12 +168,14 @@ def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
 def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
     """Convert a Dataset or a pair (X, y) to X of shape (rows, features) and y."""
     if isinstance(data, tuple):
+        if len(data) != 2:
+            raise DataError(f"it returned {len(data)} arrays: return (X, y), or (X, y, agent) for the training rows")
         for name, values in zip(("X", "y"), data, strict=False):
             masks.refuse(values, name)
         data = (sparse.of_frame(data[0]), *data[1:])
     if isinstance(data, tuple) and sparse.is_sparse(data[0]):
         X, y = data[0], np.asarray(data[1])
-        if len(data) != 2 or X.ndim != 2 or 0 in X.shape or y.shape != X.shape[:1] or X.dtype.kind not in "iufb":
+        if X.ndim != 2 or 0 in X.shape or y.shape != X.shape[:1] or X.dtype.kind not in "iufb":
             raise DataError(
                 f"it returned sparse samples {X.shape} of {X.dtype} and targets {y.shape}: return (X, y), with a target for each row"
             )
@@ -136,7 +185,7 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
     else:
         if not hasattr(data, "__len__") or not hasattr(data, "__getitem__") or not len(data):
             raise DataError(
-                f"it returned {type(data).__name__}: return a Dataset with __len__ and __getitem__, or arrays (X, y)"
+                f"it returned {type(data).__name__}: return a Dataset with __len__ and __getitem__, or arrays (X, y) or (X, y, agent)"
             )
         X, y = _read(data, scratch.zeros if on_demand else np.empty)
     X = X.reshape(len(X), -1)

@@ -13,6 +13,7 @@ in the same working directory.
 from __future__ import annotations
 
 import dataclasses
+import os
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NoReturn
@@ -25,10 +26,11 @@ from decentral.data import masks, sample_weights
 from decentral.data.arrays import as_array
 from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
 from decentral.errors import ConfigError, unknown_key
+from decentral.experiment.code_objects import with_names
 from decentral.experiment.data_objects import ARRAYS, table_of_data
 from decentral.experiment.graph_objects import table_of_graph
 from decentral.experiment.object_files import write_once
-from decentral.experiment.parsing import Override, as_plain_data, homes, parse
+from decentral.experiment.parsing import Override, as_plain_data, homes, load, parse
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.schema import BENCHMARK, TOP_KEYS, Experiment, Top
 from decentral.networks.losses import LOSSES
@@ -43,17 +45,19 @@ def configure(**keys: Any) -> Experiment:
 
     A key that belongs to only one table can be given directly: l2=0.01, step_size=0.1, every=10. Dotted paths work too:
     **{"graph.weights": "lazy"}. The following keys also accept Python objects and short forms.
+    A class or function may stand wherever "file.py:name" does, and an instance such as `Quantize(bits=4)` for its table.
 
     Args:
-        algorithm: A name, which stands for the table with that name.
-        problem: A name, as for `algorithm`.
-        task: A `decentral.torch.Task`, or a function of a separate file that returns one.
-        graph: A name such as "ring:16"; a networkx.Graph or decentral.Graph, whose sorted nodes are the agents; an (N, N)
+        algorithm: A name or a class, which stands for the table with that name.
+        problem: A name or a class, as for `algorithm`.
+        task: A `decentral.torch.Task`, or a function that returns one.
+        graph: A name such as "ring:16"; a function; a networkx.Graph or decentral.Graph, whose sorted nodes are the agents; an (N, N)
             adjacency matrix; a mixing matrix, which also sets the weights; a list of edges [(0, 1), (1, 2), …]; or a list
             of such graphs on agents 0 … N−1, which are used in turn, one per round. A networkx graph's `name` is its label.
         weights: The name of a mixing matrix, or an (N, N) array.
         data: A name; (X, y) or (X, y, agent), with X (rows, features), dense or SciPy sparse, y (rows,) and the agent of
-            each row; or a dictionary with X, y and other keys of [data], e.g. {"X": X, "y": y, "split": "sorted"}.
+            each row; a function that returns these, and gets `agents` and `seed` if it names them; or a dictionary
+            with X, y and other keys of [data], e.g. {"X": X, "y": y, "split": "sorted"}.
             The key "sample_weight" gives each row a weight.
             X may be a frame of pandas, polars or pyarrow, which accepts the keys of a CSV file, such as missing="drop". One with a label
             column is given as {"X": frame, "label": "income"}. With "per_rank": True, the arrays or the frame are
@@ -84,6 +88,19 @@ def configure(**keys: Any) -> Experiment:
     return experiment
 
 
+def as_experiment(given: Experiment | str | os.PathLike[str] | dict[str, Any]) -> Experiment:
+    """Return the experiment of a configuration file, or of the arguments of `configure`."""
+    if isinstance(given, Experiment):
+        return given
+    if isinstance(given, dict):
+        return configure(**given)
+    if isinstance(given, str | os.PathLike):
+        return load(Path(given))
+    raise ConfigError(
+        f"the experiment is of type {type(given).__name__}: give an Experiment, a dictionary, or the path of a file"
+    )
+
+
 def _merged(keys: dict[str, Any]) -> dict[str, Any]:
     """Return the arguments of `configure`, with those like "graph.weights" moved into their tables."""
     table = {key: dict(value) if isinstance(value, dict) else value for key, value in keys.items() if "." not in key}
@@ -96,6 +113,7 @@ def _merged(keys: dict[str, Any]) -> dict[str, Any]:
 
 def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
     """Return the arguments of `configure` as the tables of a configuration file, and overrides for the deeper keys."""
+    keys = with_names(keys)
     table = _merged(keys)
     out = _out(keys)
     for key in ("algorithm", "problem", "data"):
@@ -155,7 +173,7 @@ def _out(keys: dict[str, Any]) -> Path:
 
 
 def _name_task(table: dict[str, Any]) -> None:
-    """Move a task into [problem], and replace an object or a function by its name."""
+    """Move a task into [problem], and replace a Task object by its name."""
     if isinstance(table.get("problem"), Task):
         table["problem"] = {"task": table["problem"]}
     if "task" in table:

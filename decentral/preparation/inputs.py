@@ -1,10 +1,12 @@
-"""The inputs of a run that its digest does not cover: the code that a user's files import, and what their functions return.
+"""The inputs of a run that its digest does not cover: the source of its components, the code that a user's files
+import, and what their functions return.
 
 run.json and tuning journals keep their digests under "inputs".
 """
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import os
 import re
@@ -15,38 +17,68 @@ from typing import Any
 
 import numpy as np
 
-from decentral import logs
+from decentral import logs, problems
+from decentral._version import __version__
 from decentral.data import Dataset, lazy, scratch, sparse
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, build_graph
 from decentral.kinds.base import SITE
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.registry import built_in_sources, objects
 from decentral.registry.sources import code_digest, code_files, is_reference
 from decentral.storage.run_record import Inputs, RunRecord
 
+DATA = "the data"
 GRAPH = "the graph"
+RESULT_IS_COMPARED = ("data.name", "graph.topology")
+"""The keys of the functions whose results have digests."""
 SITE_PATTERN = re.compile(SITE.format(r"(\d+)"))
 
 
 def _cheap_digests(e: Experiment, with_libraries: bool = False, line_end: bytes = b"") -> Iterator[tuple[str, str]]:
-    """Yield a description and the digest of the user's code and graph, for which no data or model is loaded."""
+    """Yield a description and the digest of the code and of the user's graph, for which no data or model is loaded."""
     named = references(e)
     for key, name in named.items():
-        if key != "data.name":
+        if key != "data.name" and not (key in RESULT_IS_COMPARED and objects.is_object(name)):
             yield f"the code of {key}", code_digest(name, with_libraries, line_end)
     if "graph.topology" in named:
-        graph = build_graph(e)
-        content = [graph.edges, graph.names, graph.edge_attributes, graph.node_attributes]
-        text = json.dumps(content, default=lambda value: np.asarray(value, str).tolist())
-        yield GRAPH, sha256(text.encode()).hexdigest()
+        yield GRAPH, _graph_digest(e)
+    yield from _built_in_digests(e)
+
+
+def _graph_digest(e: Experiment) -> str:
+    graph = build_graph(e)
+    content = [graph.edges, graph.names, graph.edge_attributes, graph.node_attributes]
+    text = json.dumps(content, default=lambda value: np.asarray(value, str).tolist())
+    return sha256(text.encode()).hexdigest()
+
+
+def _built_in_digests(e: Experiment) -> Iterator[tuple[str, str]]:
+    """Yield the digests of this package's code in the components. Those of another version have other descriptions."""
+    method, estimator = e.method()
+    kinds = {"method": type(method), "estimator": type(estimator), "problem": problems.load(e.problem["name"])}
+    if dataclasses.is_dataclass(compressor := getattr(method, "compressor", None)):
+        kinds["compressor"] = type(compressor)
+    for what, kind in kinds.items():
+        yield f"the source of the {what} in decentral {__version__}", built_in_sources.digest(kind)
+
+
+def of_functions(e: Experiment) -> dict[str, str]:
+    """Call the user's graph function and data function, and return the digests of their results."""
+    digests = dict(_data_digests(e))
+    if "graph.topology" in references(e):
+        digests[GRAPH] = _graph_digest(e)
+    return digests
 
 
 def _data_digests(e: Experiment, data: Data | None = None) -> Iterator[tuple[str, str]]:
     """Yield the digest of what a data function returns. It is called unless the `data` are given."""
     if "data.name" in references(e):
-        data = data or Data.load(e, build_graph(e).n_agents + len(e.gone))
-        yield "the data", _data_digest(data.dataset)
+        if data is None:
+            graph = build_graph(e)
+            data = Data.load(e, graph.n_agents + len(e.gone), graph=graph)
+        yield DATA, _data_digest(data.dataset)
 
 
 def references(e: Experiment) -> dict[str, str]:
@@ -63,6 +95,14 @@ def references(e: Experiment) -> dict[str, str]:
         elif isinstance(value, str) and is_reference(value):
             found[key] = value
     return found
+
+
+def unverifiable_object(e: Experiment) -> str:
+    """Return the name of a class or function in memory that may compute otherwise with the same digest, or ""."""
+    for key, reference in references(e).items():
+        if objects.is_object(reference) and key not in RESULT_IS_COMPARED:
+            return objects.shown(reference)
+    return ""
 
 
 def _loaded_digests(e: Experiment, setup: Setup) -> Iterator[tuple[str, str]]:
@@ -82,17 +122,14 @@ def _files(e: Experiment) -> dict[str, str]:
 
 
 def described(e: Experiment, setup: Setup) -> dict[str, Any]:
-    """Return the entry "inputs" of a tuning journal, or no entry if it would be empty."""
+    """Return the entry "inputs" of a tuning journal."""
     return RunRecord(inputs=of_setup(e, setup)).content
 
 
 def of_setup(e: Experiment, setup: Setup) -> Inputs:
-    """Return the digests of a run. They are empty if it has no file or code of the user."""
+    """Return the digests of a run."""
     digests = dict(chain(_cheap_digests(e), _loaded_digests(e, setup)))
-    files = _files(e)
-    if not digests and not files:
-        return Inputs()
-    inputs = Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=files)
+    inputs = Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=_files(e))
     if getattr(setup.problem, "has_all_samples", False):
         inputs.has_all_samples = True
     return inputs
@@ -178,6 +215,7 @@ def _data_digest(dataset: Dataset) -> str:
         dataset.y,
         dataset.shift,
         dataset.size,
+        dataset.owner,
         *(dataset.test or ()),
         *(dataset.public or ()),
     ]

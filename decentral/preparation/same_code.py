@@ -15,6 +15,8 @@ from decentral.experiment.schema import adopt_essence
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_loading import is_object
 from decentral.preparation.inputs import references
+from decentral.registry import objects
+from decentral.registry.fingerprint import fingerprint
 from decentral.registry.sources import code_files, with_line_ends
 from decentral.roles import flat
 
@@ -44,6 +46,9 @@ def _description(e: Experiment) -> dict[str, Any]:
         if isinstance(e.contents.get(key), str):
             named_files.append(Path(str(e.settings[key]).removeprefix("file:")))
     for key, reference in references(e).items():
+        if objects.is_object(reference):
+            code[f"{objects.shown(reference)} (of {key})"] = fingerprint(objects.load(reference)).code[:16]
+            continue
         named = Path(reference.rpartition(":")[0]).resolve()
         named_files.append(named)
         for path in filter(Path.is_file, code_files(reference)):
@@ -52,7 +57,7 @@ def _description(e: Experiment) -> dict[str, Any]:
             # A package elsewhere may be installed on another host, and is then not listed.
             if key not in CALLED_ON_RANK_0 and named.is_file() and path.parent == named.parent:
                 needed.append(name)
-    keys = e.essence
+    keys = _plain(e.essence)
     for path in filter(Path.is_file, named_files):
         keys = keys.replace(sha256(path.read_bytes()).hexdigest(), _text_digest(path))
     return {
@@ -61,8 +66,13 @@ def _description(e: Experiment) -> dict[str, Any]:
         "needed": needed,
         "essence": e.essence,
         "keys": keys,
-        "file_keys": list(e.contents),
+        "file_keys": [key for key, content in e.contents.items() if _plain(content) != _plain(e.settings[key])],
     }
+
+
+def _plain(value: Any) -> str:
+    """Return a value as text without the digests of objects, which may read values that differ between ranks."""
+    return objects.shown(str(value))
 
 
 def _text_digest(path: Path) -> str:

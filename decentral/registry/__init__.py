@@ -19,9 +19,10 @@ import msgspec
 from msgspec import Struct
 
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest, nearest_key, unknown, unknown_key
-from decentral.registry import own_files
+from decentral.registry import objects, own_files
 
 T = TypeVar("T")
+_registries: list[Registry] = []
 
 
 class Registry(Struct, frozen=True):
@@ -41,6 +42,9 @@ class Registry(Struct, frozen=True):
     known: dict[str, str]
     base: type = object
     parts: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        _registries.append(self)
 
     def load(self, name: str) -> Any:
         """Return the class of a registered name, of "path/to/file.py:Class", or of "package.module:Class" in a trusted package.
@@ -88,6 +92,15 @@ class Registry(Struct, frozen=True):
             if where.endswith(f":{name}"):
                 return self.load(known)
         raise AttributeError(f"decentral.{self.what}s has no attribute {name!r}")
+
+
+def built_in_name(kind: Any) -> str:
+    """Return the registered name of a class, or "" if it has none."""
+    for registry in _registries:
+        for name, where in registry.known.items():
+            if where.endswith(f":{getattr(kind, '__name__', '')}") and registry.load(name) is kind:
+                return name
+    return ""
 
 
 def named(value: Any, where: str) -> dict[str, Any]:
@@ -231,7 +244,7 @@ def is_trusted(module: str, known: str = "") -> bool:
 
 
 def own_module(module: str, what: str, known: str = "") -> Any:
-    """Import "package.module", or a user's file "path/to/file.py".
+    """Import "package.module", or a user's file "path/to/file.py", or find one of the `objects`.
 
     This is the only way in which a configuration runs code from outside this package. A package must be `known`, or
     listed in the environment variable `TRUST`.
@@ -239,6 +252,8 @@ def own_module(module: str, what: str, known: str = "") -> Any:
     Raises:
         ConfigError: If the module is not trusted or cannot be imported. The message begins with `what`.
     """
+    if objects.is_object(f"{module}:"):
+        return objects.module(module, what)
     package = module.partition(".")[0]
     if not is_trusted(module, known):
         raise ConfigError(

@@ -7,8 +7,10 @@ Files are compiled from their source, because a .pyc file misses an edit of equa
 from __future__ import annotations
 
 import builtins
+import re
 import sys
 import time
+from contextlib import suppress
 from functools import cache, partial
 from importlib import import_module
 from importlib.machinery import FileFinder, ModuleSpec, PathFinder, SourceFileLoader
@@ -18,7 +20,7 @@ from types import ModuleType
 from typing import Any
 
 INSTALLED = ("site-packages", "dist-packages")
-_STARTED = time.time()
+STARTED = time.time()
 _folders: dict[str, Path] = {}
 """The folder of each top-level name that a user's file has imported from beside it."""
 _sources: dict[str, bytes] = {}
@@ -51,6 +53,17 @@ def is_beside(folder: Path, name: str) -> bool:
         return False
     others = [finder.find_spec(name, None) for finder in sys.meta_path if finder is not _Finder]
     return not any(spec and spec.origin for spec in others)  # A folder without __init__.py comes last.
+
+
+def libraries_in(folder: Path) -> set[str]:
+    """Return the top-level names that an installer has put into a folder, as `pip install --target` does."""
+    names = set()
+    for metadata in folder.glob("*.dist-info"):
+        names.add(metadata.name.partition("-")[0].lower())
+        with suppress(OSError, ValueError):
+            for line in (metadata / "RECORD").read_text(encoding="utf-8").splitlines():
+                names.add(re.split("[/.,]", line)[0])
+    return names
 
 
 def package(name: str) -> ModuleType:
@@ -90,7 +103,7 @@ def _is_edited(module: ModuleType) -> bool:
     try:
         if isinstance(module.__loader__, _Loader):
             return Path(file).read_bytes() != _sources[module.__name__]
-        return Path(file).stat().st_mtime > _STARTED  # The user's program imported it.
+        return Path(file).stat().st_mtime > STARTED  # The user's program imported it.
     except OSError:
         return True
 

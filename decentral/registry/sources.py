@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import ast
 import os
-import re
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from hashlib import sha256
 from importlib.util import find_spec
 from pathlib import Path
 
-from decentral.registry import TRUST, own_files
+from decentral.registry import TRUST, objects, own_files
+from decentral.registry.fingerprint import fingerprint
 
 
 def is_reference(text: str) -> bool:
-    """Whether a value of a configuration names code in a file or in a trusted package."""
+    """Whether a value of a configuration names code in a file, in a trusted package or in memory."""
     module = text.rpartition(":")[0]
     trusted = os.environ.get(TRUST, "").replace(",", " ").split()
-    return module.endswith(".py") or module.partition(".")[0] in trusted
+    return module.endswith(".py") or module.partition(".")[0] in trusted or objects.is_object(text)
 
 
 def with_line_ends(text: bytes, line_end: bytes) -> bytes:
@@ -32,13 +31,15 @@ def code_files(reference: str, with_libraries: bool = False, line_end: bytes = b
     Installed libraries are left out. `with_libraries` includes those outside site-packages, as releases up to 0.6.0 did.
     A `line_end` replaces those of the files.
     """
+    if objects.is_object(reference):
+        return {}
     module = reference.rpartition(":")[0]
     files = [Path(module).resolve()] if module.endswith(".py") else _package_files(module.partition(".")[0])
     roots = [files[0].parent] if module.endswith(".py") else []
     roots += [Path(entry).resolve() for entry in sys.path]
     libraries: dict[Path, set[str]] = {root: set() for root in roots if not _is_installed(root)}
     if not with_libraries:
-        libraries = {root: _libraries_in(root) for root in libraries}
+        libraries = {root: own_files.libraries_in(root) for root in libraries}
     hashes = {}
     for file in files:  # The list grows.
         if file in hashes:
@@ -53,19 +54,10 @@ def code_files(reference: str, with_libraries: bool = False, line_end: bytes = b
 
 
 def code_digest(reference: str, with_libraries: bool = False, line_end: bytes = b"") -> str:
-    """Return one digest of the `code_files`."""
+    """Return one digest of the `code_files`, or that of an object as it is now."""
+    if objects.is_object(reference):
+        return fingerprint(objects.load(reference)).whole
     return sha256(b"".join(code_files(reference, with_libraries, line_end).values())).hexdigest()
-
-
-def _libraries_in(folder: Path) -> set[str]:
-    """Return the top-level names that an installer has put into a folder, as `pip install --target` does."""
-    names = set()
-    for metadata in folder.glob("*.dist-info"):
-        names.add(metadata.name.partition("-")[0].lower())
-        with suppress(OSError, ValueError):
-            for line in (metadata / "RECORD").read_text(encoding="utf-8").splitlines():
-                names.add(re.split("[/.,]", line)[0])
-    return names
 
 
 def _is_installed(path: Path) -> bool:

@@ -24,7 +24,8 @@ from msgspec.structs import replace
 from decentral import host, kernels, logs
 from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, Notice, Topic, several
-from decentral.experiment import Experiment, load
+from decentral.experiment import Experiment
+from decentral.experiment.from_python import as_experiment
 from decentral.experiment.site_files import SiteTable
 from decentral.launcher import launched
 from decentral.loop import Setup
@@ -110,12 +111,7 @@ def run(
     with exclusively(ranks):
         if ranks is not None:
             ranks = Ranks.of(ranks)  # From here on, an uncaught error of one group leaves no other waiting.
-        if isinstance(experiment, dict):
-            from decentral.experiment.from_python import configure  # loads networkx
-
-            experiment = configure(**experiment)
-        elif not isinstance(experiment, Experiment):
-            experiment = load(experiment)
+        experiment = as_experiment(experiment)
         termination.exit_unless_continued(experiment, resume, accept_changes)
         resume = resume or accept_changes
         request = Request(force, resume, accept_changes, may_keep_defaults=resume and not force)

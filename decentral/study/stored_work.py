@@ -41,6 +41,9 @@ def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
             has_other_digests = (objective_in(path.parent) == BENCHMARK) != (e.objective == BENCHMARK)
             if has_other_digests or (is_helper and not record.other_version):
                 continue
+            is_other_method = read_settings(path.parent).get("algorithm.name") != e.algorithm["name"]
+            if is_other_method and not record.other_version:
+                continue
             if why := doubt_about(e, record):
                 return why
         return ""

@@ -38,6 +38,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.preparation.prepare import setup
 from decentral.problems import AUTO, preconditioning_of
+from decentral.registry import objects
 from decentral.report.reading.runs import Run, cost_named, flat
 from decentral.report.reading.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.report.reading.tuned import COST_GOALS
@@ -109,7 +110,7 @@ class Tuning:
         priced([], network, t_g)  # refuses a mistake before any trial
         if self.options and self.cost != "modelled":
             raise ConfigError(f'--network and --t-g do not affect the goal "{goal}": give --network and --for seconds')
-        self.name = method.rpartition("/")[2].replace(".py:", "-").replace(":", "-")
+        self.name = objects.shown(method).rpartition("/")[2].replace(".py:", "-").replace(":", "-")
         self.folder = trials_folder(e)
         table = e.table() | {"out": str(self.folder), "name": self.name}
         if goal not in COST_GOALS:

@@ -20,6 +20,7 @@ from msgspec import Struct
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError, unknown
 from decentral.experiment import Experiment
+from decentral.experiment.code_objects import with_names
 from decentral.launcher import launched
 from decentral.logs import byte_text, number
 from decentral.metrics.names import METRICS, TEST_GROUPS
@@ -69,7 +70,7 @@ class Progress(Protocol):
 
 def tune(
     experiment: Experiment,
-    methods: Sequence[str] = (),
+    methods: Sequence[str | type] = (),
     *,
     trials: int = 30,
     goal: str = "rounds",
@@ -88,7 +89,7 @@ def tune(
 
     Args:
         experiment: The configuration that all trials start from.
-        methods: Names of methods, or "file.py:Class". The default is the method of the experiment.
+        methods: Names of methods, classes, or "file.py:Class". The default is the method of the experiment.
         trials: The number of trials per method. The first uses the configured step sizes.
         goal: What to minimize: "rounds", "gradients", "bytes", "modelled" or "seconds" to the target, or the final
             value of a metric. A metric in a task's `maximize` is maximized. On a network, the wall-clock time is "measured".
@@ -115,7 +116,7 @@ def tune(
         >>> decentral.run(extra.tuned).status
         'target'
     """
-    names = dict.fromkeys(methods or [experiment.algorithm["name"]])
+    names = dict.fromkeys(with_names(list(methods)) or [experiment.algorithm["name"]])
     cases = [(experiment, name) for name in names]
     search = Search(trials, goal, vary, samples_per_round, (network, t_g), resume)
     tunings, workers = prepare(cases, search, workers, join)
@@ -154,7 +155,7 @@ def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, j
     _set_search_space(tunings, search.vary, samples)
     if not search.resume:
         with logs.listening(logs.current_listener() or logs.to_warnings):
-            for tuning in {tuning.folder: tuning for tuning in tunings}.values():
+            for tuning in {(tuning.folder, tuning.base.algorithm["name"]): tuning for tuning in tunings}.values():
                 stored_work.set_aside_trials(tuning.base, tuning.folder, is_helper=join)
     return tunings, workers
 

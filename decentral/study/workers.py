@@ -33,7 +33,6 @@ from decentral.experiment import Experiment
 from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import inputs
 from decentral.runner.driver import run_as_requested
 from decentral.runner.resuming.changed_inputs import family
 from decentral.runner.resuming.checkpoint_choice import Request
@@ -135,7 +134,7 @@ def work_off(
 
 def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
     """Set aside the stored runs that must be repeated. A child does it, because a user's code may not survive a fork."""
-    stored = [e for e in runs if (inputs.references(e) and done(e)) or _is_of_other_version(e.folder)]
+    stored = [e for e in runs if done(e) or _is_of_other_version(e.folder)]
     if stored:
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
             list(child.map(partial(set_aside_if_outdated, resume=resume), stored))

@@ -91,7 +91,6 @@ def test_arrays_and_files(tmp_path, rows):
         ({"x0": "missing.npy"}, "there is no file"),
         ({"metrics": [f"{FUNCTIONS}:loss"]}, "no other column"),
         ({"metrics": [f"{FUNCTIONS}:forgetful"]}, "returned None: return one number"),
-        ({"metrics": [lambda x: 0]}, "separate .py file"),
         ({"metrics": ["distance_sq"], "problem": "nonconvex-logistic", "data": "synthetic"}, "not unique"),
     ],
 )

@@ -1,0 +1,41 @@
+"""The digest of the source of a built-in method, compressor, estimator or problem, which an editable install may change."""
+
+from __future__ import annotations
+
+import re
+import sys
+from functools import cache
+from hashlib import sha256
+from pathlib import Path
+
+from decentral.registry.own_files import STARTED
+
+ROOT = Path(__file__).parents[1]
+IMPORT = re.compile(
+    r"^ *from decentral\.((?:algorithms|compressors|estimators|problems)[\w.]*) import (\([^)]*\)|.*)", re.MULTILINE
+)
+
+
+def digest(kind: type) -> str:
+    """Return a digest of the files of a class's built-in bases, and of those that they import from the packages of components."""
+    modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
+    files = [Path(str(sys.modules[module].__file__)) for module in modules]
+    digests: dict[Path, str] = {}
+    for file in files:  # The list grows.
+        if file not in digests and file.is_file():
+            digests[file], imported = _read(file, file.stat().st_mtime)
+            files += imported
+    return sha256("".join(digests.values()).encode()).hexdigest()
+
+
+@cache
+def _read(file: Path, modified: float) -> tuple[str, list[Path]]:
+    """Return the digest of a file, and the files that it imports. The registries, in `__init__.py`, are not among them."""
+    source = file.read_text(encoding="utf-8")
+    candidates = []
+    for module, names in IMPORT.findall(source):
+        path = ROOT.joinpath(*module.split("."))
+        candidates += [path.with_suffix(".py"), *(path / f"{name}.py" for name in re.findall(r"\w+", names))]
+    if modified > STARTED:
+        source += "This process may run an earlier version of the file."
+    return sha256(source.encode()).hexdigest(), [path for path in candidates if path.is_file()]
