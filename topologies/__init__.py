@@ -27,7 +27,8 @@ from typing import Any
 
 from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, nearest, unknown
 from decentral.graph import Graph
-from decentral.registry import is_trusted, own_module
+from decentral.registry import is_trusted, objects, own_module
+from decentral.registry.seeding import call_seeded
 
 from . import changing, columns, fixed, from_file, links, matrices, randomized
 
@@ -126,7 +127,7 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
             )
         graph, label = _call(getattr(family, "graph", family), name, agents, seed, params)
     else:
-        graph, label = _call(_function(name), name, agents, seed, params)
+        graph, label = call_seeded(seed, lambda: _call(_function(name), objects.shown(name), agents, seed, params))
     if isinstance(graph, Graph):
         built = graph
         built.name = label

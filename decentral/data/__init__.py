@@ -92,7 +92,7 @@ def load(
     Args:
         name: A name that `available` lists, or "my_data.py:function" for a function that returns the data.
         seed: The seed with which rows are generated, selected and held out.
-        agents: The number of agents. Only "synthetic" needs it.
+        agents: The number of agents. "synthetic" needs it, and a function gets it if it names it.
         fallback: A named set to load, with its own defaults, if the download fails. `Dataset.notes` reports its use.
         say: A function that receives progress messages and warnings.
         needs_dense: The name of something that needs dense samples. If it is given, sparse ones are converted with a warning.
@@ -141,8 +141,8 @@ def _load(
     elif ":" in name:
         from decentral.data import own
 
-        raw = own.own(name, given.get("params", {}), seed, given.get("regression", False), on_demand)
-        source = _Source(raw, "a function of your own")
+        raw = own.own(name, given.get("params", {}), seed, given.get("regression", False), on_demand, agents)
+        source = _matched(_Source(raw, "a function of your own"), nodes, None)
     elif with_first_reader:
         from decentral.data import reader_migration
 
@@ -220,12 +220,16 @@ def _file(given: dict[str, Any], common: dict[str, Any], sparse: bool | None, no
         given["test"] = resolved["test"] = str(common.pop("test"))
     weights = given.pop(sample_weights.KEY, None)
     raw = sample_weights.attached(read_file(**given, sparse=sparse, nodes=nodes), weights, str(given["path"]))
-    by_name = False
+    return _matched(_Source(raw, f"file {Path(given['path']).name}", resolved), nodes, given.get("group"))
+
+
+def _matched(source: _Source, nodes: Nodes | None, group: Any) -> _Source:
+    """Assign the rows to the nodes that they name, and log the notes of the source."""
     if nodes is not None:
-        raw, by_name = assigned(raw, nodes, given.get("group"))
-    for note in raw.notes:
+        source.raw, source.by_name = assigned(source.raw, nodes, group)
+    for note in source.raw.notes:
         log.warning(note)
-    return _Source(raw, f"file {Path(given['path']).name}", resolved, by_name)
+    return source
 
 
 def _named(name: str, given: dict[str, Any], common: dict[str, Any]) -> _Source:

@@ -140,7 +140,7 @@ class Data(Struct, eq=False):
                 raise ConfigError(
                     f"{key} is not a key of [data]: set it for the whole run with the key {'' if key == 'seed' else 'graph.'}{key}"
                 )
-        nodes = _nodes(experiment, agents, graph, how) if name == "file" else None
+        nodes = _nodes(experiment, agents, graph, how) if name == "file" or ":" in name else None
         first_reader = first_reader and name == "file"
         if first_reader:
             dataset = data.load_with_first_reader(seed=experiment.seed, **table)
