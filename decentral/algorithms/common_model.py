@@ -28,6 +28,7 @@ from decentral.kernels.entry_gains import WORDS
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.coded_mean import encodable, in_order
+from decentral.neighborhood.error_tally import ErrorTally, squared_norms
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -125,13 +126,13 @@ class Ranges:
         ids = self.hood.agents[:, None] * self.count + np.arange(self.count)
         return replace(key, ids=self.hood.give(ids.ravel()))
 
-    def decode(self, payloads: Array) -> Array:
-        """Return the entries of the consecutive ranges in each row of payloads, with their padding."""
+    def decode(self, payloads: Array, d: int | None = None, dtype: Any = None) -> Array:
+        """Return the entries of the consecutive ranges in each row of payloads: the first d, or all with their padding."""
         by_range = payloads.copy().reshape(-1, self.nbytes // self.count)
         values = self.codec.decode(by_range, self.width, self.hood.dtype)
         if self.share != 1:
             values *= self.share
-        return values.reshape(len(payloads), -1)
+        return values.reshape(len(payloads), -1)[:, :d]
 
 
 @dataclass(frozen=True)
@@ -185,7 +186,7 @@ class CommonModel:
             on_host = hood.fetch(*fields, *of_owners)
             fields, of_owners = on_host[: len(fields)], on_host[len(fields) :]
         key = Key(hood.seed, Purpose.AGENT_MESSAGE + 16, k, owners, self.number)
-        averager = Averager(ranges, key, word, *of_owners)
+        averager = Averager(ranges, key, word, *of_owners, tally=hood.tally)
         wait = hood.start_by_ranges([one.reshape(hood.n, ranges.count, -1) for one in fields], averager.reply, k)
 
         def receive() -> None:
@@ -304,6 +305,7 @@ class Averager:
     word: int
     residual: Array
     exponents: Array | None = None
+    tally: ErrorTally | None = None
 
     def reply(self, payloads: Array, gains: Array, words: Array | None = None) -> list[Array]:
         """Return the means of these fields, whose first axis has the agents, and update `residual`."""
@@ -314,7 +316,7 @@ class Averager:
             fields.append(entry_gains.mean_words(words))
             entry_gains.store_words(self.exponents.view(np.uint32), slice(None), self.word, fields[-1])
         average = self._average
-        if self.ranges.has_kernels(self.residual):
+        if self.ranges.has_kernels(self.residual) and self.tally is None:
             average = self._average_fused
         return [average(payloads, mean_gains.astype(self.residual.dtype)), *fields]
 
@@ -325,8 +327,12 @@ class Averager:
         exact = _mean(changes).reshape(shape)
         limit = np.sqrt(_mean(np.square(changes, out=changes))).reshape(shape)  # A gain may fall almost to 0.
         feedback = np.divide(self.residual, G, out=np.zeros_like(exact), where=G > 0)
-        payload = self.ranges.codec.encode(encodable(exact + feedback.clip(-limit, limit)), self.key)  # (12)
-        self.residual += G * (exact - self.ranges.decode(payload))
+        v = encodable(exact + feedback.clip(-limit, limit))
+        payload = self.ranges.codec.encode(v, self.key)  # (12)
+        q = self.ranges.decode(payload)
+        self.residual += G * (exact - q)
+        if self.tally is not None:
+            self.tally.of_agents[: len(v)] += squared_norms(v - q)
         return payload
 
     def _average_fused(self, payloads: Array, gains: Array) -> Array:

@@ -98,6 +98,7 @@ from decentral.graph.weights import MixingMatrix
 from decentral.kernels import pairs as passes
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
+from decentral.neighborhood.error_tally import squared_norms
 from decentral.neighborhood.unreliable import TypicalPairing, Unreliable, working_partners
 from decentral.state import Agents, Array, added_later
 
@@ -270,6 +271,11 @@ class _Exchange:
         s, last = self.s, self.s.last
         for i in self.paired:
             passes.encode(s.x[i], last.unit[i], self.dither, last.codes[i], self.sums[i])
+        if (tally := self.hood.tally) is not None:
+            with tally.aside():
+                for i in self.paired:
+                    errors = passes.rounding_errors(*map(self.hood.take, (s.x[i], last.unit[i], self.dither)))
+                    tally.of_agents[i] += squared_norms(errors[None])[0]
         return self._start_swap({i: [last.codes[i], self.sums[i]] for i in self.paired})
 
     def verify(self, received: ByAgent) -> dict[int, Array]:

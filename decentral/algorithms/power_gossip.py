@@ -62,6 +62,7 @@ from decentral.algorithms.fed_p3 import layers_of
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.neighborhood.error_tally import squared_norms
 from decentral.neighborhood.message import Message
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Arcs, Array
@@ -156,6 +157,9 @@ class _Iteration:
 
     def mix(self, received: Arcs, mixing_step: float, hood: Neighborhood) -> None:
         s = self.s
+        if hood.tally is not None and self.matrices:
+            with hood.tally.aside():
+                hood.note_errors("arcs", self._errors(hood))
         difference = received - self.a
         weight = mixing_step * hood.weights[:, None]
         start = 0
@@ -168,6 +172,18 @@ class _Iteration:
         for at in self.vectors:
             move[:, at] = weight * difference[:, start : (start := start + at.stop - at.start)]
         s.x += hood.total(move)  # (2)
+
+    def _errors(self, hood: Neighborhood) -> Array:
+        """The squared norm of what the projections leave out of X_j − X_i, on each arc. COLLECTIVE."""
+        with hood.uncounted():
+            models = hood.exchange(hood.to_neighbors(PLAIN, self.s.x, 0))
+        apart = hood.heads(models) - hood.spread(self.s.x)
+        rests = []
+        for matrix, (unit, _) in zip(self.matrices, self.sides, strict=True):
+            whole = matrix.of(apart)
+            kept = unit * (whole * unit).sum(axis=1 if self.transposed else 2, keepdims=True)
+            rests.append((whole - kept).reshape(hood.m, matrix.at.stop - matrix.at.start))
+        return squared_norms(np.concatenate(rests, axis=1))
 
 
 def tensors_of(oracle: Oracle) -> tuple[list[Matrix], list[slice]]:

@@ -15,6 +15,7 @@ from decentral.algorithms.run_length import ResolvedRun, RowRounds
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.loop import Setup
+from decentral.metrics.names import COMPRESSION_ERROR
 from decentral.metrics.rows import Metrics
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.judging.best import Best
@@ -135,6 +136,9 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
     if start.has_just_changed and e.record.best:
         _evaluate_best_again(past, start, metrics, ranks)
     past.best = Best(**ranks.share(lambda: vars(_followed(past))))
+    if COMPRESSION_ERROR in metrics.names:  # The state of a checkpoint does not show it.
+        own_row = ranks.share(lambda: stored_rows(start, start.round + 1, RowRounds(1)).get(start.round, {}))
+        metrics.compression_error = own_row.get(COMPRESSION_ERROR, metrics.compression_error)
     if metrics.shared.last_cycle is None:  # Otherwise the stored row may be that of a final model.
         ranks.share(lambda: _keep_own_row(past, start, setup))
     return past
