@@ -24,6 +24,7 @@ from decentral.algorithms.choice import Origin, Source
 from decentral.errors import MAX_DIGITS, ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
 from decentral.experiment import auto_rounds, factors, objective_migration, own_data, written
+from decentral.experiment.code_objects import with_names
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
@@ -257,23 +258,16 @@ def parse(
 def as_plain_data(table: Mapping[str, Any]) -> dict[str, Any]:
     """Return a deep copy that has only values which a configuration file can hold."""
     check_limits(table, "the configuration")
-    return dict(json.loads(json.dumps(table, default=_as_json)))
+    return dict(json.loads(json.dumps(with_names(dict(table)), default=_as_json)))
 
 
 def _as_json(value: Any) -> Any:
-    """Return an array as a list, a function as "file.py:function", and anything else, such as a date, as text."""
+    """Return an array as a list, a Task as its name, and anything else, such as a date, as text."""
     if isinstance(value, np.ndarray):
         return value.tolist()
     if isinstance(value, Task):
         return task_loading.register(value)
-    if not inspect.isfunction(value):
-        return str(value)
-    if value.__module__ == "__main__" or not value.__qualname__.isidentifier():
-        raise ConfigError(
-            f"the function {value.__qualname__} cannot be stored with the run: define it at the top level of a separate "
-            ".py file, and import it from there"
-        )
-    return f"{inspect.getfile(value)}:{value.__name__}"
+    return str(value)
 
 
 def _check_top_level(content: dict[str, Any]) -> None:
@@ -447,7 +441,9 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
     """
     given: list[str] = []
     dropped: set[str] = set()
-    pairs = [_split_override(one) if isinstance(one, str) else one for one in overrides]
+    pairs = [
+        _split_override(one) if isinstance(one, str) else (one[0], with_names(one[1], one[0])) for one in overrides
+    ]
     for path, value in pairs:
         keys, table = path.split("."), content
         check_limits([value], f"the override of {path[:40]}", len(keys) - 1)

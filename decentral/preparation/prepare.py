@@ -10,6 +10,7 @@ import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -30,6 +31,7 @@ from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.training import least_batch
 from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
+from decentral.experiment.from_python import as_experiment
 from decentral.experiment.resolved import resolve_run
 from decentral.experiment.site_files import SiteTable
 from decentral.experiment.spacing import spacing_by_work
@@ -61,7 +63,7 @@ MAX_CURVATURE = 1e100
 
 
 def setup(
-    experiment: Experiment,
+    experiment: Experiment | str | Path | dict[str, Any],
     *,
     ranks: Ranks | Comm | None = None,
     say: logs.Say | None = None,
@@ -78,7 +80,7 @@ def setup(
     compiled kernels use the number of threads that the configuration gives.
 
     Args:
-        experiment: The configuration, from `load`, `parse` or `configure`.
+        experiment: An `Experiment`, the path of a configuration file, or a dictionary, as in `run`.
         ranks: An mpi4py communicator whose ranks make the run, such as ``MPI.COMM_SELF`` or the result of ``Split``.
             Only they call this function. The run's messages use a duplicate, so they never meet the script's own.
             By default, all ranks that the launcher started.
@@ -103,6 +105,7 @@ def setup(
         (4, True)
     """
     ranks = Ranks.of(ranks)
+    experiment = as_experiment(experiment)
     ranks.meet()
     with logs.listening(logs.to_callback(say), mute=ranks.rank > 0):
         return build(
