@@ -55,6 +55,7 @@ class Note:
         for_paper: Whether the readers of a paper need the note. Otherwise it is only for its author.
         paper_finding: The finding for a paper, if `finding` has words for the author, such as an error message.
         command: A command line that ends the `line`, and no paper has it.
+        methods: If runs have recorded the finding, the method of each of these runs.
     """
 
     who: str
@@ -65,6 +66,7 @@ class Note:
     for_paper: bool = True
     paper_finding: str = ""
     command: str = ""
+    methods: tuple[str, ...] = ()
 
     @property
     def text(self) -> str:

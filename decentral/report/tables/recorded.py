@@ -136,7 +136,8 @@ def _shared_note(entries: Sequence[Entry], together: Sequence[Group]) -> Note:
     who = _names(concerned, together)
     if remarks:
         who += f" ({'; '.join(remarks)})"
-    return replace(first.note, who=f"{who}:")
+    methods = {entry.run: entry.group.method for entry in entries}
+    return replace(first.note, who=f"{who}:", methods=tuple(methods.values()))
 
 
 def _names(concerned: Sequence[Group], together: Sequence[Group]) -> str:
