@@ -28,7 +28,7 @@ def folder(tmp_path, monkeypatch):
 
 def iterate(rounds, **keys):
     """Return the last iterate, and the warnings about ignored weights."""
-    setup = decentral.setup(decentral.configure(defaults="0.16.0", **DATA, **keys), formulas=True, optimum=False)
+    setup = decentral.setup(decentral.configure(objective="benchmark", **DATA, **keys), formulas=True, optimum=False)
     *_, (_, state) = decentral.rounds(setup, rounds)
     return state.x, [text for text in setup.warnings if "ignores the mixing weights" in text]
 
@@ -71,7 +71,7 @@ def test_dpdc_with_the_weighted_laplacian(name):
 def test_dpdc_scales_its_penalty_to_the_weighted_laplacian(name):
     table = {"name": name, "step_size": 0.05, "weighted": True, "compressor": "identity"}
     setup = decentral.setup(
-        decentral.configure(defaults="0.16.0", **DATA, graph=W, algorithm=table), formulas=True, optimum=False
+        decentral.configure(objective="benchmark", **DATA, graph=W, algorithm=table), formulas=True, optimum=False
     )
     assert 0.05 * setup.method.penalty * np.linalg.eigvalsh(np.eye(4) - W)[-1] == pytest.approx(0.9)
     assert not [text for text in setup.warnings if "may diverge" in text]

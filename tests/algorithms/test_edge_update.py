@@ -29,7 +29,7 @@ def job(out, problem="least-squares", rounds="auto", **algorithm):
     if problem != "least-squares":
         labels = (Y > np.median(Y)).astype(int)
     return decentral.configure(
-        defaults="0.16.0",
+        objective="benchmark",
         data=(X, labels, np.arange(len(Y)) * AGENTS // len(Y)),
         graph="lollipop:6",
         problem={"name": problem, "l2": L2},

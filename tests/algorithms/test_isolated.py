@@ -24,7 +24,7 @@ def test_models_and_metrics_are_those_of_separate_descents(tmp_path):
     for _ in range(150):
         models -= 0.2 * np.array(list(map(gradient, models, A, y)))
     experiment = decentral.configure(
-        defaults="0.16.0",
+        objective="benchmark",
         graph=f"star:{N}",
         data=(rows, labels, np.repeat(np.arange(N), M)),
         problem={"name": "logistic", "l2": 0.1},

@@ -26,7 +26,7 @@ SERVED |= {"exact-diffusion", "d2", "extra", "diging", "atc-tracking"}
 def configured(folder, algorithm, **keys):
     table = {"graph": HUBS, "graph.weights": "uniform", "problem": {"name": "least-squares"}, "rounds": 1500, "x0": 2.0}
     table |= {"data": (X, Y, OWNER), "record": {"every": 500}, "out": str(folder)}
-    return decentral.configure(algorithm=algorithm, defaults="0.16.0", **(table | keys))
+    return decentral.configure(algorithm=algorithm, objective="benchmark", **(table | keys))
 
 
 def by_formulas(experiment):

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.experiment.own_data import with_former_defaults
+from decentral.experiment.own_data import as_benchmark
 from decentral.runner.running import attempt
 from tests.compat.archives import unpacked
 from tests.compat.stored_examples import StopAfter, Stopped
@@ -54,7 +54,7 @@ def test_the_rows_stay_after_a_second_stop(name: str, monkeypatch: pytest.Monkey
     experiment = decentral.load(f"{name}.toml", ["record.checkpoint=10"])
     with pytest.raises(Stopped):
         decentral.run(experiment, resume=True, watch=StopAfter(31))
-    assert latest(with_former_defaults(experiment)).round == 30
+    assert latest(as_benchmark(experiment)).round == 30
     assert_ends_as_uninterrupted(decentral.run(experiment, resume=True, watch=Watch()).x, name)
 
 

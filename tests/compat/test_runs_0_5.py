@@ -29,7 +29,7 @@ def examples(tmp_path, monkeypatch):
 def test_a_run_keeps_its_folder(name):
     for out in ("results", "straight"):
         folder = stored_folder(out, name)
-        assert decentral.load(f"{name}.toml", [f"out={out}", "defaults=0.16.0"]).folder == folder
+        assert decentral.load(f"{name}.toml", [f"out={out}", "data.objective=benchmark"]).folder == folder
         assert decentral.load(folder / "config.toml").folder == folder
 
 

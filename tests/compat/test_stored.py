@@ -235,7 +235,7 @@ def test_a_study_says_that_it_has_passed_over_a_checkpoint(capsys):
     "command",
     [
         "run finished.toml --resume",
-        "run finished.toml --force --set defaults=0.16.0",
+        "run finished.toml --force --set data.objective=benchmark",
         "compare results/finished-05b7cdad",
         "study study.toml",
     ],

@@ -13,7 +13,7 @@ from decentral import data
 from decentral.data import lazy, scratch, sparse
 from decentral.errors import DecentralError
 from decentral.experiment.assembly import Data
-from decentral.experiment.own_data import with_former_defaults
+from decentral.experiment.own_data import as_benchmark
 from decentral.neighborhood.ranks import Ranks
 
 PAIR = {"path": "X0.npy", "labels": "y0.npy"}
@@ -111,7 +111,7 @@ def test_memory_grows_with_the_share(source, monkeypatch):
     sizes = []
     for rows in (200, 200, 2000, 2000):  # The first pass imports modules.
         write(rows, 500)
-        e = with_former_defaults(experiment(SOURCES[source] | {"scale": "standard", "intercept": "free"}))
+        e = as_benchmark(experiment(SOURCES[source] | {"scale": "standard", "intercept": "free"}))
         tracemalloc.start()
         assert e.digest
         share = Data.load(e, 8).problem(e, np.array([5])).X

@@ -16,7 +16,7 @@ from decentral import data
 from decentral.cli.preview import preview
 from decentral.data import lazy, libsvm, npz, scratch, sparse, spool
 from decentral.experiment.assembly import Data
-from decentral.experiment.own_data import with_former_defaults
+from decentral.experiment.own_data import as_benchmark
 from decentral.random import Key
 
 SOURCES = {
@@ -88,7 +88,7 @@ def test_memory_grows_with_the_share(source):
     for rows in (30, 210, 630):  # The first pass imports modules. The layout of a table is inferred from 200 rows.
         write(rows, 100)
         count = {"samples": 6 * rows} if source == "synthetic" else {}
-        e = with_former_defaults(experiment(SOURCES[source] | {"scale": "maxabs"} | count))
+        e = as_benchmark(experiment(SOURCES[source] | {"scale": "maxabs"} | count))
         tracemalloc.start()
         loaded = Data.load(e, 4)
         loaded.problem(e, np.arange(4), in_file=True)

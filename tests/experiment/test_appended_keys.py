@@ -4,11 +4,11 @@ import pytest
 
 import decentral
 from decentral.errors import TOP_LEVEL_KEYS, ConfigError
-from decentral.experiment.schema import TABLES, Experiment
+from decentral.experiment.schema import TABLES, TOP_KEYS
 
 
 def test_all_top_level_keys_get_the_hint():
-    assert set(TOP_LEVEL_KEYS) == set(Experiment.__struct_fields__)
+    assert set(TOP_LEVEL_KEYS) == set(TOP_KEYS)
 
 
 @pytest.mark.parametrize("table", ["algorithm", "algorithm.estimator", "problem", *TABLES])

@@ -87,20 +87,54 @@ def objective_of(**keys):
 
 
 @pytest.mark.usefixtures("no_search")
-def test_benchmark_data_keep_the_objective_of_the_papers():
+def test_the_data_decide_the_objective_unless_the_key_does():
     dump_svmlight_file(X, SIGNS, "rows", zero_based=False)
     for agent in range(3):
         dump_svmlight_file(X[agent::3], SIGNS[agent::3], f"rows{agent}", zero_based=False)
-    for keys in (
-        {"data": "breast-cancer"},
-        {"data": {"path": "rows"}},
-        {"data": {"path": "rows{agent}"}},
-        {"data": (X, SIGNS), "published": True},
-    ):
-        assert objective_of(**keys).endswith("l2 = 0.1, no intercept, agents weighted equally")
-    assert "penalized intercept" in objective_of(data={"path": "rows", "intercept": True})
-    own = "l2 = 0.0111111, free intercept, agents weighted by samples"
-    assert objective_of(data={"X": X, "y": SIGNS, "intercept": True}).endswith(own)
+    of_papers = "l2 = 0.1, no intercept, agents weighted equally"
+    pooled = "l2 = 0.0111111, free intercept, agents weighted by samples"
+    for data in ({"path": "rows"}, {"path": "rows{agent}"}, {"X": X, "y": SIGNS}):
+        assert objective_of(data=data).endswith(pooled)
+        assert objective_of(data=data | {"intercept": True}, published=True).endswith(pooled)
+        assert objective_of(data=data | {"objective": "benchmark"}).endswith(of_papers)
+    assert "penalized intercept" in objective_of(data={"path": "rows", "intercept": True, "objective": "benchmark"})
+    assert objective_of(data="breast-cancer").endswith(of_papers)
+    assert "free intercept, agents weighted by" in objective_of(data={"name": "breast-cancer", "objective": "pooled"})
+
+
+@pytest.mark.parametrize("objective", ["auto", "pooled", "benchmark"])
+@pytest.mark.parametrize("data", [{"name": "wine"}, {"name": "diabetes"}, {"X": X, "y": SIGNS}])
+def test_a_written_configuration_keeps_its_objective(data, objective):
+    e = decentral.configure(data=data | {"objective": objective}, problem="least-squares", algorithm="nids")
+    assert decentral.parse(e.table()) == e
+
+
+def test_a_wrong_objective_is_refused():
+    with pytest.raises(ConfigError, match='data.objective.*"poled".*pooled'):
+        decentral.configure(algorithm="nids", data={"objective": "poled"})
+    with pytest.raises(ConfigError, match="needs samples"):
+        decentral.configure(algorithm="nids", problem="quadratic", data={"objective": "pooled"})
+
+
+@pytest.mark.parametrize(
+    ("data", "words"),
+    [
+        ({"split": "group"}, "by samples"),
+        ({"split": "group", "objective": "benchmark"}, "equally"),
+        ({"split": "sorted"}, "equally"),
+        ({"split": "sorted", "objective": "pooled"}, "by samples"),
+    ],
+)
+def test_a_task_that_is_split_by_group_pools_its_samples(data, words):
+    torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+    rows = torch.utils.data.TensorDataset(torch.tensor(X).float(), torch.tensor(SIGNS > 0).long())
+    task = decentral.torch.Task(
+        torch.nn.Linear(3, 2),
+        rows,
+        labels=np.repeat([0, 1, 2], [70, 10, 10]),
+        loss=lambda model, batch: torch.nn.functional.cross_entropy(model(batch[0]), batch[1]),
+    )
+    assert objective_of(task=task, data=data, step_size=0.01).endswith(words)
 
 
 def test_show_and_a_run_state_the_objective(command):
@@ -125,6 +159,8 @@ def test_diabetes_has_an_intercept():
         ([1e3, 1e3, 1e3], {"intercept": False}, True),
         ([1, 1, 1e3], {"step_size": 1e-7}, False),
         ([1, 1, 1e3], {"precondition": False}, False),
+        ([1, 1, 1e3], {"published": True}, False),
+        ([1, 1, 1e3], {"published": True, "precondition": True}, True),
         ([1, 1, 1e3], {"l1": 0.1}, False),
     ],
 )

@@ -151,12 +151,11 @@ EDITS = {
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],
     "problem": [{"problem.l1": 0.01}, {"problem.precondition": True}],
-    "data": [{"data.weighting": "samples"}, {"data.intercept": "free"}],
+    "data": [{"data.weighting": "samples"}, {"data.intercept": "free"}, {"data.objective": "pooled"}],
 }
 """For each key with a role, edits that set it. The first differs from every job. None removes a key."""
 NOT_EDITED = {
     "name": "another name has no stored runs",
-    "defaults": "only stored runs set it; see tests/compat/test_own_data.py",
     "out": "nor has another folder",
     "device": "the tests of the GPU's stand-in resume on the CPU",
     "transport.on_loss": "it needs ranks that die; see test_losses.py",

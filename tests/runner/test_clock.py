@@ -40,7 +40,7 @@ def configured(folder, method="lead", **keys):
     data = {"X": X, "y": np.sign(X[:, 0]), "agent": np.repeat(np.arange(6), SAMPLES)}
     defaults = {"graph": sites(), "rounds": 12, "x0": "random", "problem": "logistic", "data": data}
     return decentral.configure(
-        algorithm={"name": method, "step_size": 0.02}, out=str(folder), defaults="0.16.0", **defaults | keys
+        algorithm={"name": method, "step_size": 0.02}, out=str(folder), objective="benchmark", **defaults | keys
     )
 
 

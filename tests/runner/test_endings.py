@@ -33,7 +33,7 @@ def folder(tmp_path, monkeypatch):
 
 def job(**keys):
     usual = {"rounds": "auto", "graph": "path:4", "data": (X, Y, OWNERS), "l2": L2, "target": {WORST: 1e-12}}
-    return decentral.configure(defaults="0.16.0", **usual | {"algorithm": "nids", "step_size": 1.0} | keys)
+    return decentral.configure(objective="benchmark", **usual | {"algorithm": "nids", "step_size": 1.0} | keys)
 
 
 def run(experiment, **options):

@@ -19,7 +19,7 @@ def folder(tmp_path, monkeypatch):
 
 
 def job(size, target, **keys):
-    return KEYS | {"data": (X, size * X @ MODEL), "target": target, "every": 1, "defaults": "0.16.0"} | keys
+    return KEYS | {"data": (X, size * X @ MODEL), "target": target, "every": 1, "objective": "benchmark"} | keys
 
 
 def quietly(keys, **options):

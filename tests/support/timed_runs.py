@@ -17,7 +17,7 @@ def configured(folder, method="lead", **keys):
         method = {"name": method}
     defaults = {"graph": "ring:6", "rounds": 12, "every": 3, "problem": "logistic", "data": data}
     return decentral.configure(
-        algorithm=method | {"step_size": 0.02}, out=str(folder), defaults="0.16.0", **defaults | keys
+        algorithm=method | {"step_size": 0.02}, out=str(folder), objective="benchmark", **defaults | keys
     )
 
 

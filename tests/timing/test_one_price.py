@@ -29,7 +29,7 @@ def configured(folder, method, **keys):
     data = {"X": X, "y": np.sign(X[:, 0]), "agent": np.repeat(np.arange(8), SAMPLES)}
     defaults = {"graph": "ring:8", "rounds": 150, "every": 7, "problem": "logistic", "data": data}
     return decentral.configure(
-        algorithm={"step_size": 1e-3} | method, out=str(folder), defaults="0.16.0", **defaults | keys
+        algorithm={"step_size": 1e-3} | method, out=str(folder), objective="benchmark", **defaults | keys
     )
 
 
