@@ -63,6 +63,12 @@ def test_bad_factors_are_refused(factors, message, tmp_path, no_search):
         run(tmp_path, {"factors": factors})
 
 
+def test_a_single_run_that_a_factor_makes_unstable_is_told_so(tmp_path, no_search):
+    record = read_run_record(run(tmp_path, {"factors": {"step_size": 64}}).folder)
+    assert (record.status, len(record.attempts)) == ("diverged", 1)
+    assert record.advice.set == ["algorithm.factors.step_size=1.0"]
+
+
 def test_a_grid_over_step_sizes_keeps_one_recursion_and_never_restarts(tmp_path, no_search):
     vary = {"algorithm": {"step_size": [0.02, 30.0], "dual_step": [0.005, 0.09]}}
     free = records_of(planned(tmp_path / "free", {"vary": vary}, sweep=[]))
@@ -72,6 +78,7 @@ def test_a_grid_over_step_sizes_keeps_one_recursion_and_never_restarts(tmp_path,
     assert {record.parameters["edge_update"] for record in records} == {"zero-sum"}
     assert all(len(record.attempts) == 1 for record in records)
     assert "diverged" in {record.status for record in records}
+    assert not any(record.advice.set for record in records if record.status == "diverged")
 
 
 def test_one_grid_of_factors_suits_methods_with_other_keys(tmp_path, no_search):

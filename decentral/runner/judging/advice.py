@@ -61,6 +61,8 @@ def untried(e: Experiment, outcome: Outcome) -> Advice | None:
         return None
     if record.cause not in SEARCHED:
         return _direct(e, outcome)
+    if e.sweep:  # The study asks which step sizes fail, so a failure needs no remedy.
+        return None
     options = _options(e, record)
     if not options and outcome.status == "diverged":
         return None

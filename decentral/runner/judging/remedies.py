@@ -69,12 +69,18 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
         unlikely,
     ]
     found = [[change] for change in _less_mixing(e, record)]
+    if unscaled := _unscaled(e):
+        found.insert(0, unscaled)
     for added in additions:
         keys = {change.key for change in added}
         remedy = added + [change for change in likely if change.key not in keys]
         if remedy and remedy not in found:
             found.append(remedy)
     return found
+
+
+def _unscaled(e: Experiment) -> list[Change]:
+    return [Change(f"algorithm.factors.{key}", 1.0) for key, factor in e.factors.items() if factor != 1]
 
 
 def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
@@ -89,6 +95,8 @@ def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
 
 def first_guess(e: Experiment, record: RunRecord) -> list[Change]:
     """Return the changes that may be advised without a trial, or [] if only trials can tell the causes apart."""
+    if unscaled := _unscaled(e):
+        return unscaled
     if any(_easier_setting(e)):
         return []
     likely, _ = _suspects(e, record)
