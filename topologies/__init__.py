@@ -35,7 +35,6 @@ from . import changing, columns, fixed, from_file, links, matrices, randomized
 weights_for = matrices.weights_for
 ENTRIES = links.ENTRIES
 CLEAR_ENDS = columns.CLEAR_ENDS
-is_mixing = links.is_mixing
 named_ends = columns.named_ends
 
 FAMILIES: dict[str, Callable[..., Any]] = {
@@ -97,8 +96,16 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
 
     Raises:
         GraphError: The name or a parameter is unknown, or a size or value is impossible. Also if the graph has the
-            wrong number of agents, is directed, is not simple or is not connected.
+            wrong number of agents, is directed, is not simple or is not connected, or if its file leaves a doubt.
     """
+    graph = build_despite_doubt(name, agents, seed, **params)
+    if graph.doubt:
+        raise GraphError(graph.doubt)
+    return graph
+
+
+def build_despite_doubt(name: str, agents: int | None = None, seed: int = 0, /, **params: Any) -> Graph:
+    """Like `build`, but accept a `Graph.doubt`, as earlier releases did. This serves to find and continue their runs."""
     refuse_unknown(name)
     name, spec_agents, spec_params = parse(name)
     agents, seed = params.pop("agents", agents), params.pop("seed", seed)
@@ -137,7 +144,8 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
         )  # Stored runs rebuild the graph, and rely on this order.
     if agents is not None and built.n_agents != agents:
         raise GraphError(
-            f'topology "{name}" has {built.n_agents} agents, not {agents}; '
+            built.doubt
+            or f'topology "{name}" has {built.n_agents} agents, not {agents}; '
             f"set agents = {built.n_agents}, or leave it out"
         )
     return built if active is None else changing.activated(built, active, seed)

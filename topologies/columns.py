@@ -222,10 +222,12 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
 def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Coverage, what: str) -> str | None:
     """Return the label of the first column that is clearly a mask, or None.
 
-    A weight or a state with zeros might be one, and raises GraphError. Another flag of the edges sets `links.warning`.
+    A weight or a state with zeros might be one, and raises GraphError. Any other flag of the edges sets `links.doubt`.
     """
     alone = len(attributes) == 1
     is_matrix = coverage.all_arcs and alone and not coverage.between.all()  # one row for each entry, diagonal included
+    mask = None
+    are_edges = coverage.between
     for name, column in attributes.items():
         values = _values(column)
         if values is None:
@@ -235,22 +237,30 @@ def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Cov
         absent = (values == 0) | np.isnan(values) & coverage.all_arcs
         is_named_weight = bool(WEIGHT.fullmatch(name.strip('"')))
         counts_rows = len(values) > 2 and not is_named_weight and (np.sort(values) == np.arange(len(values))).all()
-        if not absent[coverage.between].any() or absent.all() or counts_rows:
+        if not absent[are_edges].any() or absent.all() or counts_rows:
             continue
         binary = np.isin(values[~absent], 1).all()
-        if is_matrix or (binary and PRESENCE.fullmatch(name.strip('"'))):
-            return name
+        if mask is None and (is_matrix or (binary and PRESENCE.fullmatch(name.strip('"')))):
+            mask = name
+            are_edges = are_edges & ~absent
+            continue
         advice = (
             f"{what}: column {name} is 0 or false in {absent.sum()} of {len(absent)} rows. Set graph.params.mask = {name} "
             "if these rows are not edges, or to false if every row is an edge"
         )
+        if mask is not None:
+            advice = (
+                f"{what}: column {name} is 0 or false in some rows that column {mask} marks as edges. "
+                f"Remove these rows if they are not edges, or set graph.params.mask = {mask} if they are"
+            )
         all_pairs = coverage.all_arcs or coverage.all_edges
         is_state = binary and (all_pairs or name.isdecimal() or STATE.search(name))
-        if is_named_weight or name == "3" or is_state or (all_pairs and alone and len(set(values)) < len(values)):
+        has_repeats = all_pairs and alone and len(set(values)) < len(values)
+        if mask is None and (is_named_weight or name == "3" or is_state or has_repeats):
             raise GraphError(advice)
         if binary:
-            links.warning = links.warning or advice
-    return None
+            links.doubt = links.doubt or advice
+    return mask
 
 
 def _values(column: list[str]) -> np.ndarray | None:

@@ -6,11 +6,14 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
 
 from decentral.errors import GraphError, listing
 
-from .cells import numeric
-from .links import Links, Options
+from .cells import Row, numeric
+from .links import Links, Options, components
 
 GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
 """A number whose point or comma may separate thousands."""
@@ -21,6 +24,10 @@ SEPARATOR = re.compile(r"(?<=[^\W\d_])[ ._'’‐–-]+(?=[^\W_])")
 """Spacing or punctuation within a name, after a letter. Between digits it has a meaning."""
 MOST_SPELLINGS = 5
 LIKE_A_NUMBER = re.compile(r"\d|^[OolI]+$|^-?[Ii]nf")
+PANDAS_HEADER = re.compile(r'"?0"?[,;|\t ]"?1\b')
+"""How a file begins in which pandas has numbered the columns."""
+EDGE_LISTS = {".edges", ".edgelist", ".edge", ".el", ".ncol"}
+"""The extensions of a format that separates by spaces, and has no header."""
 
 
 def _plain_forms(name: str) -> Iterator[str]:
@@ -51,6 +58,31 @@ def check_names(links: Links, options: Options, what: str) -> None:
     mistyped = [word for word in words if LIKE_A_NUMBER.search(word)]
     if mistyped and len(words) <= 2 < len(links.nodes) - len(words):
         raise GraphError(f"{what}: the nodes are numbers, except for {listing(mistyped)}. {advice}")
+
+
+def note_column_numbers(links: Links, rows: list[Row], text: str, file: Path, what: str) -> None:
+    """Set `links.doubt` if the first edge may be the header 0, 1, … that pandas writes above unnamed columns."""
+    if links.format != "edge list" or len(links.pairs) < 2:
+        return
+    top = rows[0]
+    is_skipped = any(note.startswith(f"line {top.line} ") for note in links.notes)
+    if is_skipped or top.cells != [str(column) for column in range(len(top.cells))]:
+        return
+    first, others = links.pairs[0], links.pairs[1:]
+    if (np.sort(others) == np.sort(first)).all(axis=1).any():  # The graph has this edge in any case.
+        return
+    parts = components(len(links.nodes), others)
+    is_bridge = parts[first[0]] != parts[first[1]]
+    if is_bridge and np.isin(first, others).all():  # Without this edge, the graph would not be connected.
+        return
+    suffixes = {suffix.lower() for suffix in file.suffixes}
+    is_like_pandas = suffixes & {".csv", ".tsv"} and PANDAS_HEADER.match(text)
+    is_declared = "{" in text or (suffixes & EDGE_LISTS and "," not in text)  # NetworkX writes attributes in braces.
+    if is_like_pandas or (first[0] not in others and not is_declared):
+        links.doubt = (
+            f"{what}, line {top.line} may be an edge, or the header that pandas writes above unnamed columns. "
+            "Set graph.params.header = false if it is an edge, or true if it is a header"
+        )
 
 
 def settle_thousands(links: Links, decimal: str | None, has_semicolons: bool, what: str) -> None:

@@ -20,10 +20,11 @@ import numpy as np
 from decentral.errors import GraphError
 from decentral.graph import Graph
 from decentral.graph.graph import columns_of
+from decentral.graph.weights import is_mixing
 
 from . import changing, layouts, measured, memory
 from .columns import drop_absent
-from .links import ENTRIES, MEASURED_MATRIX, WEIGHTS_IGNORED, Links, Options, of_matrix
+from .links import ENTRIES, MEASURED_MATRIX, MIXING_MATRIX, WEIGHTS_IGNORED, Links, Options, of_matrix
 from .readings import Reading, choose, is_consistent, reversed_share
 
 ISOLATED = 1_000_000
@@ -265,7 +266,9 @@ def _sparse(matrix: Any) -> Links:
         raise ValueError("its matrix has NaN or infinity: give 0 where there is no edge")
     _check_size(a.shape[0], a.nnz)
     pairs = np.stack([a.row, a.col], axis=1).astype(np.int64)[a.data != 0]
-    notes = [] if np.isin(a.data, (0, 1)).all() else [WEIGHTS_IGNORED]
+    notes = []
+    if not np.isin(a.data, (0, 1)).all():
+        notes.append(MIXING_MATRIX if is_mixing(a) else WEIGHTS_IGNORED)
     nodes = [*map(str, range(a.shape[0]))]
     return Links("sparse matrix", nodes, pairs, directed=True, twice=True, ordered=True, notes=notes, matrix=a)
 

@@ -14,11 +14,12 @@ import numpy as np
 
 from decentral.errors import GraphError, nearest
 from decentral.graph import Graph
+from decentral.graph.graph import OwnWeights
 from decentral.text_files import COMPRESSED, content_name, open_binary, open_text
 
 from .columns import drop_marked
 from .doubts import check_names
-from .links import Links, Options, assemble, neighbors, refuse_size
+from .links import MIXING_MATRIX, Links, Options, assemble, neighbors, refuse_size
 
 __all__ = ["FILES", "READERS", "find", "is_graph_file", "neighbors", "read", "read_matrix"]
 
@@ -48,6 +49,8 @@ UNSUPPORTED = (".dot", ".gv", ".g6", ".mat", ".xlsx", ".xls", ".xml", ".pkl", ".
 """Extensions that get a message about graph files, and not one about configurations or modules."""
 LARGEST = 1 << 30
 """The largest allowed size in bytes of a decompressed file."""
+QUICKLY_PARSED = 100_000
+"""The bytes of a table that takes a fraction of a second to parse."""
 CHOICES: dict[str, tuple[Any, ...]] = {
     "component": ("largest",), "symmetrize": (True, False), "order": ("natural", "text", "listed"),
     "format": ("edges", "neighbors", "matrix", "edge-index", "neighbor-rows", "metis"),
@@ -110,6 +113,8 @@ def read_network(path: str, measured: tuple[str, ...], most_nodes: int, params: 
     options = replace(_options(path, params), measured=measured, most_nodes=most_nodes)
     graph = _graph(path, options, [*params])
     graph.name = f"file:{path}"
+    if graph.doubt:  # Reports of stored runs read this file again, so a doubt must not end them.
+        graph.note, graph.ignores_weights = graph.doubt, False
     return graph
 
 
@@ -125,9 +130,36 @@ def _graph(path: str, options: Options, given: list[str]) -> Graph:
             check_names(links, options, what)
         graph = assemble(links, options, what)
         graph.encoding = options.encoding
+        if MIXING_MATRIX in links.notes:
+            graph.own_weights = OwnWeights(path, links.matrix)
         return graph
     except MemoryError:
         raise GraphError(f"{what} does not fit into the memory of this process. Give a smaller graph") from None
+
+
+def is_mixing_matrix(path: str, params: Any) -> bool:
+    """Return whether a graph file is a mixing matrix. That is false for a file that `read` refuses."""
+    if not isinstance(params, dict):
+        return False
+    what = f'graph file "{path}"'
+    own = {key: value for key, value in params.items() if key in PARAMETERS}
+    try:
+        if not _may_be_matrix(find(path), what):
+            return False
+        links = _parsed(path, _options(path, own), what, [*own])
+    except (GraphError, OSError, MemoryError):
+        return False
+    return isinstance(links, Links) and MIXING_MATRIX in links.notes
+
+
+def _may_be_matrix(file: Path, what: str) -> bool:
+    """Rule out large graphs without parsing them. A table of N lines needs more than N² bytes to be a matrix."""
+    format = READERS.get(Path(content_name(file, GraphError)).suffix.lower(), "a table")
+    if format != "a table":
+        return format in ("NumPy arrays", "JSON", "Matrix Market")
+    content = _content(file, what)
+    lines = content.count(b"\n")
+    return len(content) < QUICKLY_PARSED or lines**2 < 4 * len(content) or b"MatrixMarket" in content[:100]
 
 
 def read_matrix(path: str, encoding: str | None = None) -> tuple[Any, list[str] | None]:

@@ -15,6 +15,7 @@ from decentral.errors import GraphError, listing
 from decentral.graph import Graph
 from decentral.graph.graph import ListedLinks
 from decentral.graph.numbering import node_order
+from decentral.graph.weights import is_mixing
 
 from .attributes import merged_values, value_of
 
@@ -27,6 +28,7 @@ COORDINATES = "coordinates"
 LATITUDES = ("latitude", "lat")
 LONGITUDES = ("longitude", "lon", "long", "lng")
 WEIGHTS_IGNORED = "weights ignored"
+MIXING_MATRIX = "a mixing matrix"
 MEASURED_MATRIX = "matrix of measurements"
 MOST_ROWS = 2000
 """The largest matrix of measurements. Each of its entries is a link."""
@@ -76,7 +78,7 @@ class Links:
         ordered: Whether the nodes are numbered in the order in which they are listed.
         notes: The reader's other decisions. They go into `Graph.reading`, which is compared when a run resumes.
         warning: What the user should check.
-        ignores_weights: Whether the warning is that the file looks like a mixing matrix, whose weights are not used.
+        doubt: What the file leaves open. See `Graph.doubt`.
         is_masked: Whether the links that a column marks as absent were removed.
         positions: The coordinates of the nodes, if the file has them.
         matrix: The entries, dense or sparse, if the file is a matrix.
@@ -94,7 +96,7 @@ class Links:
     ordered: bool = False
     notes: list[str] = field(default_factory=list)
     warning: str = ""
-    ignores_weights: bool = False
+    doubt: str = ""
     is_masked: bool = False
     positions: list[Any] | None = None
     matrix: Any = None
@@ -192,7 +194,7 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
             "names in natural order (2 before 10)" if graph.order == "natural" else "names in text order (10 before 2)"
         )
     graph.reading, graph.note = "; ".join(notes), links.warning
-    graph.ignores_weights = links.ignores_weights
+    graph.doubt = links.doubt
     if WEIGHTS_IGNORED in links.notes and not links.warning:
         graph.note = "the edge weights of the graph file are ignored: graph.weights sets the mixing matrix"
         graph.ignores_weights = True
@@ -248,18 +250,13 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     )
     links.matrix, links.labeled = a, names is not None
     if is_mixing(a):
-        links.warning = f'{file} looks like a mixing matrix, and only its edges are used: graph.weights = "{file}" takes its weights, too'
-        links.ignores_weights = True
+        links.notes.append(MIXING_MATRIX)
+        return links
     if np.diag(a).any():
         links.notes.append("diagonal ignored")
     if (a[joined] != 1).any():
         links.notes.append(WEIGHTS_IGNORED)
     return links
-
-
-def is_mixing(a: Any) -> bool:
-    """Whether the rows of a matrix hold weights that sum to 1."""
-    return bool(np.allclose(a.sum(axis=1), 1, atol=1e-6)) and not np.isin(a, (0, 1)).all()
 
 
 def neighbors(a: Any, file: Path | str, one_way: bool = False) -> Any:

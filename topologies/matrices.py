@@ -20,6 +20,11 @@ def weights_for(graph: Graph, path: str) -> Any:
     Raises:
         GraphError: The file holds no matrix, or its names are not those of the graph's nodes.
     """
+    from . import memory
+
+    if graph.own_weights and graph.own_weights.path == path:
+        memory.require(memory.COPIES * 8 * graph.n_agents**2, f'the matrix of file "{path}"')
+        return graph.own_weights.dense()
     try:
         matrix, labels = read_matrix(path, graph.encoding)
     except GraphError as error:

@@ -63,12 +63,8 @@ def table(text: str, file: Path, options: Options) -> Links:
         )
     if options.format is None and links.matrix is None:
         _refuse_syntax_in_names(links, what)
-    is_csv = any(suffix.lower() in (".csv", ".tsv") for suffix in file.suffixes)
-    if options.header is None and is_csv and _may_number_columns(rows, links):
-        links.warning = links.warning or (
-            f"{what}, line {rows[0].line} is read as the edge between nodes 0 and 1, but pandas writes the same line above "
-            "unnamed columns. Set graph.params.header = false if it is an edge, or true if it is a header"
-        )
+    if options.header is None:
+        doubts.note_column_numbers(links, rows, text, file, what)
     doubts.settle_thousands(links, options.decimal, ";" in text, what)
     return links
 
@@ -87,16 +83,6 @@ def _refuse_large_network(text: str, what: str, options: Options) -> None:
         if rows:
             ends = _end_columns(rows[1:], rows[0].cells, what, options)
             refuse_size(len({_cell(row, end) for row in rows[1:] for end in ends}), options.most_nodes, what)
-
-
-def _may_number_columns(rows: list[Row], links: Links) -> bool:
-    """Return whether the first row is 0, 1, … and is the only row that gives an edge between these two nodes."""
-    if links.format != "edge list" or len(rows) < 2 or len(links.pairs) != len(rows):
-        return False
-    top = rows[0].cells
-    if top != [str(column) for column in range(len(top))]:
-        return False
-    return not any(set(row.cells[:2]) == {"0", "1"} for row in rows[1:])
 
 
 def _only_reading(rows: list[Row], file: Path, what: str, options: Options) -> Links:

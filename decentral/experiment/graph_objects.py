@@ -6,6 +6,7 @@ The file keeps the names of the nodes, so that rows of data and of weights find 
 from __future__ import annotations
 
 import json
+import math
 import re
 from hashlib import sha256
 from numbers import Real
@@ -15,19 +16,23 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, listed
+from decentral.errors import ConfigError, GraphError, listed
 from decentral.experiment import graph_frames
 from decentral.experiment.graphs import topologies
 from decentral.experiment.object_files import write_once
 from decentral.graph import Graph
 from decentral.graph.attributes import of_agents, of_arcs
+from decentral.graph.graph import check_simple
 from decentral.graph.numbering import node_order
+from decentral.graph.weights import is_mixing, of_entries
 from decentral.state import Array
 from decentral.storage.folder import write_text
 
 log = logs.Logger(__name__, stderr=True)
 UNSTABLE_NAME = re.compile(r" at 0x[0-9a-f]+>|frozenset\(")
 """Marks the text of a node that differs from one process to the next."""
+MOST_SPARSE_ROWS = 5000
+"""The largest sparse matrix that is accepted as an object, which is made dense."""
 
 
 def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str]) -> Any:
@@ -37,8 +42,11 @@ def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str
     """
     table = dict(graph) if isinstance(graph, dict) else {"topology": graph}
     topology, weights = table.get("topology", ""), table.get("weights")
-    if weights is None and (a := _matrix(topology)) is not None and topologies.is_mixing(a):
-        weights = topology  # it is a mixing matrix
+    if weights is None and (a := _matrix(topology)) is not None:
+        if is_mixing(a):
+            weights = topology
+        elif not np.isin(a[~np.eye(*a.shape, dtype=bool)], (0, 1)).all():
+            log.warning("the entries of the graph's matrix are not used as weights, because its rows do not sum to 1")
     matrix = weights.get("matrix") if isinstance(weights, dict) else weights
     if matrix is not None and not isinstance(matrix, str):
         table["weights"] = {"name": "given", "matrix": _saved_weights(matrix, out)}
@@ -79,7 +87,7 @@ def _mixing_matrix(weights: Any) -> Array:
     """Return the value of `weights` as a square array, or raise ConfigError."""
     allowed = "give the name of a mixing matrix, or an (N, N) array for N agents. It does not weight samples or classes"
     try:
-        rows = np.asarray(graph_frames.cells(weights) if graph_frames.is_frame(weights) else weights, np.float64)
+        rows = np.asarray(_cells(weights), np.float64)
     except (TypeError, ValueError):
         raise ConfigError(f"weights is the mixing matrix of the graph, and is no array of numbers: {allowed}") from None
     if rows.ndim != 2 or rows.shape[0] != rows.shape[1]:
@@ -94,7 +102,7 @@ def _content(topology: Any, attributes: dict[str, str], mask: Any) -> Any:
     """
     graph = _graph(topology)
     if graph is None:
-        return [_round(one) for one in topology]
+        return [_round(one, k) for k, one in enumerate(topology)]
     kept = {name: values for name, values in graph.edge_attributes.items() if name == mask}
     weights = graph.edge_attributes.get("weight", [])
     if any(isinstance(weight, Real) and weight == 0 for weight in weights):
@@ -157,23 +165,38 @@ def _with_attributes(edge: list[Any]) -> tuple[Any, Any, dict[str, Any]]:
     return tail, head, edge[2] if isinstance(edge[2], dict) else {"weight": edge[2]}
 
 
-def _round(graph: Any) -> list[Any]:
-    """The edges of a round, with their weights where a mixing matrix or a list gives them."""
+def _round(graph: Any, k: int) -> list[Any]:
+    """The edges of round k, with their weights where a mixing matrix or a list gives them."""
     if (a := _matrix(graph)) is not None:
-        names: list[Any] = list(range(len(a)))
-        if graph_frames.is_frame(graph):
-            labels, a = graph_frames.labeled(graph, a)
-            if set(labels) != set(map(str, names)):
-                raise ConfigError(f"graph: a round has the nodes {listed(labels, 5)}: call them 0 to {len(a) - 1}")
-            names = [int(label) for label in labels]
-        pairs = np.argwhere(np.triu(topologies.from_file.neighbors(a, "the array"))).tolist()
-        if topologies.is_mixing(a):
-            return [[names[i], names[j], float(a[i, j])] for i, j in pairs]
-        return [[names[i], names[j]] for i, j in pairs]
-    edges = [*graph.edges] if hasattr(graph, "edges") else _edges(graph) if len(graph) else []
+        try:
+            return _round_of_matrix(graph, a)
+        except GraphError as error:
+            raise GraphError(f"graph, round {k}: {error}") from None
+    if isinstance(graph, Graph):
+        return graph.edges.tolist()  # type: ignore[no-any-return]
+    if hasattr(graph, "is_directed"):
+        check_simple(graph, f"round {k}")
+        return [list(edge) for edge in graph.edges]
+    edges = _edges(graph) if len(graph) else []
     if edges is None:
         raise ConfigError(f"graph: invalid round {graph!r:.50}: give edges, an adjacency matrix or a networkx graph")
     return [list(edge) for edge in edges]
+
+
+def _round_of_matrix(value: Any, a: Array) -> list[Any]:
+    """The edges of a round that is given as a matrix. `a` has the entries of `value`."""
+    names = list(range(len(a)))
+    if graph_frames.is_frame(value):
+        labels, a = graph_frames.labeled(value, a)
+        if set(labels) != set(map(str, names)):
+            raise ConfigError(f"graph: a round has the nodes {listed(labels, 5)}: call them 0 to {len(a) - 1}")
+        names = [int(label) for label in labels]
+    tail, head = np.nonzero(topologies.from_file.neighbors(a, "the array"))
+    graph = Graph(len(a), tail, head, connected=False)
+    if not is_mixing(a):
+        return [[names[i], names[j]] for i, j in graph.edges.tolist()]
+    weights = of_entries(graph, a.astype(np.float64)).dense()
+    return [[names[i], names[j], float(weights[i, j])] for i, j in graph.edges.tolist()]
 
 
 def _matrix(value: Any) -> Array | None:
@@ -187,6 +210,8 @@ def _matrix(value: Any) -> Array | None:
             return None
         if graph_frames.has_row_labels(value):
             return rows
+    if square and is_mixing(rows):
+        return rows
     if few and (not square or (rows != rows.T).any() or len(rows) == 2 and not np.mod(rows, 1).any()):
         return None
     return rows
@@ -204,8 +229,7 @@ def _edges(value: Any) -> list[Any] | None:
 
 def _rows(value: Any) -> Array | None:
     """Return the value as a non-empty 2-D array, or None if it is not one, such as edges of which only some have weights."""
-    if graph_frames.is_frame(value):
-        value = graph_frames.cells(value)
+    value = _cells(value)
     if not isinstance(value, np.ndarray | list | tuple) and not hasattr(value, "to_numpy"):
         return None
     if isinstance(value, list | tuple) and any(hasattr(one, "edges") for one in value):  # NumPy would look into them
@@ -215,3 +239,17 @@ def _rows(value: Any) -> Array | None:
     except ValueError:
         return None
     return found if found.ndim == 2 and found.size else None
+
+
+def _cells(value: Any) -> Any:
+    """Return a frame or a sparse matrix in a form that NumPy converts, and any other value as it is."""
+    if graph_frames.is_frame(value):
+        return graph_frames.cells(value)
+    if not hasattr(value, "toarray"):
+        return value
+    if math.prod(value.shape) > MOST_SPARSE_ROWS**2:
+        raise ConfigError(
+            f"graph: a sparse matrix has more than {MOST_SPARSE_ROWS:,} rows. "
+            "Save it with scipy.sparse.save_npz, and give the path"
+        )
+    return value.toarray()

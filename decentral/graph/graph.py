@@ -51,6 +51,25 @@ class ListedLinks:
     is_matrix: bool = False
 
 
+@dataclass(frozen=True)
+class OwnWeights:
+    """A graph file that is a mixing matrix: its path, and its dense or sparse entries."""
+
+    path: str
+    matrix: Any
+
+    def dense(self) -> Any:
+        return self.matrix if isinstance(self.matrix, np.ndarray) else self.matrix.toarray()
+
+
+def check_simple(graph: nx.Graph, what: str) -> None:
+    """Raise GraphError if a NetworkX graph is directed or a multigraph."""
+    if graph.is_directed():
+        raise GraphError(f"{what} is directed; edges must go both ways: use its to_undirected()")
+    if graph.is_multigraph():
+        raise GraphError(f"{what} is a multigraph; edges must be simple: networkx.Graph(g) merges them")
+
+
 class Graph:
     """A connected, undirected, simple graph of the agents 0 … N−1. Each edge is stored as two opposite arcs.
 
@@ -79,6 +98,10 @@ class Graph:
     """A remark about the source of the graph, shown as a warning."""
     ignores_weights = False
     """Whether the source has edge weights that are not used. `note` then says so."""
+    doubt = ""
+    """What the file of the graph leaves open, and the parameter that settles it. New runs refuse such a graph."""
+    own_weights: OwnWeights | None = None
+    """The matrix in the file of the graph, if it is a mixing matrix."""
     names: tuple[str, ...] | None = None
     """The node name of each agent, or None if the nodes are called 0 … N−1. After `without` it still has the names of
     all agents, so that agent i is called ``names[ids[i]]``."""
@@ -167,10 +190,7 @@ class Graph:
         if not isinstance(graph, nx.Graph):
             raise GraphError(f"a topology must be a networkx.Graph; this is a {type(graph).__name__}")
         name = name or graph.name or "graph"
-        if graph.is_directed():
-            raise GraphError(f'graph "{name}" is directed; edges must go both ways: use its to_undirected()')
-        if graph.is_multigraph():
-            raise GraphError(f'graph "{name}" is a multigraph; edges must be simple: networkx.Graph(g) merges them')
+        check_simple(graph, f'graph "{name}"')
         try:
             nodes = sorted(graph)
         except TypeError:

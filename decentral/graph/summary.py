@@ -80,6 +80,8 @@ def card(graph: Graph, mixings: Iterable[str | MixingMatrix] = ()) -> str:
     columns = "  {:<16}{:>12}{:>12}{:>12}   {}"
     lines += ["", columns.format("mixing matrix", "lambda_2", "lambda_min", "gap", "consensus error of x ← W x")]
     matrices = [mixing(graph, item) if isinstance(item, str) else item for item in mixings]
+    if graph.own_weights:
+        matrices.insert(0, mixing(graph, "given", matrix=graph.own_weights.dense()))
     for w in matrices:
         numbers = (f"{value:.6g}" for value in (w.lambda_2, w.lambda_min, w.spectral_gap))
         lines.append(columns.format(w.name, *numbers, w.in_words()))

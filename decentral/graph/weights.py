@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 log = logs.Logger(__name__)
 FASTEST = 100
 """The most agents for which the fastest weights are computed. That takes two minutes, and seconds for 50 agents."""
+FLOAT32_ERROR = 1e-6
+ROUNDING_ERROR = 0.05
+"""How far the sum of a row may be from 1 in float32, and how much further at most if its entries are rounded."""
 
 
 class MixingMatrix:
@@ -312,6 +315,17 @@ def given(graph: Graph, matrix: Any) -> MixingMatrix:
             else "its matrix is not a table of numbers"
         )
         raise GraphError(f'mixing matrix "given": {what} ({str(error).partition(". If you trust")[0]})') from None
+    w = of_entries(graph, dense)
+    if w.spectral_gap <= 1e-12:
+        raise GraphError(
+            f'mixing matrix "given" does not lead to consensus: its eigenvalues are lambda_2 = {w.lambda_2:.9g}, lambda_min = '
+            f"{w.lambda_min:.9g}; both must lie strictly between -1 and 1"
+        )
+    return w
+
+
+def of_entries(graph: Graph, dense: Floats) -> MixingMatrix:
+    """Check a matrix (N, N) as `given` does, except that it need not lead to consensus. Rounded entries are normalized."""
     n = graph.n_agents
     if dense.shape != (n, n):
         raise GraphError(f'mixing matrix "given" has shape {dense.shape}; {graph.name} needs ({n}, {n})')
@@ -325,26 +339,35 @@ def given(graph: Graph, matrix: Any) -> MixingMatrix:
     w = MixingMatrix(graph, dense[graph.tail, graph.head], "given")
     totals = dense.sum(axis=1)
     errors = np.abs(totals - 1)
-    if not (errors <= 1e-6).all():  # the tolerance admits float32 input
-        wrong = ~(errors <= 1e-6 + _rounding_errors(dense))
-        i = int(wrong.argmax() if wrong.any() else errors.argmax())
-        found = f'mixing matrix "given": row {i} sums to {totals[i]:.9g}'
-        if wrong.any():
-            raise GraphError(f"{found}; it must sum to 1")
-        log.warning(f"{found}, as rounded entries do; the matrix is normalized")
-        w = MixingMatrix(graph, w.weights / np.maximum(totals[graph.tail], totals[graph.head]), "given")
-    if w.spectral_gap <= 1e-12:
-        raise GraphError(
-            f'mixing matrix "given" does not lead to consensus: its eigenvalues are lambda_2 = {w.lambda_2:.9g}, lambda_min = '
-            f"{w.lambda_min:.9g}; both must lie strictly between -1 and 1"
-        )
-    return w
+    if (errors <= FLOAT32_ERROR).all():
+        return w
+    wrong = ~(errors <= FLOAT32_ERROR + _rounding_errors(dense))
+    i = int(wrong.argmax() if wrong.any() else errors.argmax())
+    found = f'mixing matrix "given": row {i} sums to {totals[i]:.9g}'
+    if wrong.any():
+        raise GraphError(f"{found}; it must sum to 1")
+    log.warning(f"{found}, as rounded entries do; the matrix is normalized")
+    return MixingMatrix(graph, w.weights / np.maximum(totals[graph.tail], totals[graph.head]), "given")
 
 
-def _rounding_errors(dense: Floats) -> Floats:
-    """Return how far each row's sum can be off, at most by 0.05, with the number of digits that the entries have."""
-    digits = max(len(f"{abs(entry):.7f}".replace(".", "").strip("0")) for entry in np.unique(dense))
-    return np.minimum(0.05, np.count_nonzero(dense, axis=1) * 10.0 ** -max(2, digits))
+def is_mixing(matrix: Any) -> bool:
+    """Whether the rows of a dense or sparse matrix hold weights that sum to 1, up to the rounding of its entries."""
+    errors = np.abs(np.ravel(matrix.sum(axis=1)) - 1)
+    if not (errors <= FLOAT32_ERROR + ROUNDING_ERROR).all():
+        return False
+    if np.isin(_entries(matrix), (0, 1)).all():
+        return False
+    return bool((errors <= FLOAT32_ERROR).all() or (errors <= FLOAT32_ERROR + _rounding_errors(matrix)).all())
+
+
+def _entries(matrix: Any) -> Any:
+    return matrix if isinstance(matrix, np.ndarray) else matrix.data
+
+
+def _rounding_errors(matrix: Any) -> Any:
+    """Return how far each row's sum can be off, with the number of digits that the entries have."""
+    digits = max(len(f"{abs(entry):.7f}".replace(".", "").strip("0")) for entry in np.unique(_entries(matrix)))
+    return np.minimum(ROUNDING_ERROR, np.ravel((matrix != 0).sum(axis=1)) * 10.0 ** -max(2, digits))
 
 
 RULES: dict[str, Callable[..., MixingMatrix]] = {

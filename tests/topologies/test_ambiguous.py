@@ -130,11 +130,6 @@ def test_zeros_that_may_be_attributes_need_the_mask():
     assert len(edges("a.csv,mask=false")) == 10
 
 
-def test_a_flag_of_the_edges_gets_a_warning():
-    graph = build(saved([("from", "to", "backbone"), *((*e, k % 2) for k, e in enumerate(EDGES))]))
-    assert graph.edges.tolist() == SORTED and 'mask = "backbone"' in graph.note
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("header", [("node", "n1", "n2", "n3"), ("agent", "neighbors"), ("", 0, 1, 2)])
 @pytest.mark.parametrize("params", [{}, {"format": "neighbors"}, {"header": True}])
@@ -160,7 +155,8 @@ def test_one_way_neighbor_lists_are_not_cut_to_one_neighbor():
 def test_a_path_that_is_a_symmetric_matrix_too_is_refused(name, rows):
     with pytest.raises(GraphError, match='(?s)format = "matrix".*format = "edges"'):
         build(saved(json.dumps(rows) if name == "a.json" else rows, name))
-    assert edges(name, format="edges") == [[i, i + 1] for i in range(len(rows))]
+    header = {"header": False} if name == "a.csv" else {}
+    assert edges(name, format="edges", **header) == [[i, i + 1] for i in range(len(rows))]
 
 
 def test_another_extension_is_read_or_asks_for_the_format():

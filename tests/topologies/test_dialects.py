@@ -71,7 +71,8 @@ def test_one_weight_on_a_path_is_no_hub(tmp_path):
 def test_pandas_column_numbers_are_not_silently_an_edge(text, tmp_path):
     file = tmp_path / "edges.csv"
     file.write_text(text)
-    assert "graph.params.header" in build(str(file)).note
+    with pytest.raises(GraphError, match="graph.params.header"):
+        build(str(file))
     for header, edges in (True, 5), (False, 6):
         graph = build(str(file), header=header)
         assert (len(graph.edges), graph.note) == (edges, "")

@@ -137,7 +137,7 @@ def test_a_refusal_names_the_cause(name: str, tmp_path: Path) -> None:
     ("name", "option", "edges"),
     [
         ("pairs.json", "format=edges", RING),
-        ("index.csv", "index=true", FROM_ONE),
+        ("index.csv", "index=true,header=false", FROM_ONE),
         ("tree.txt", "header=true", "0-1 1-2 2-3"),
         ("tree.txt", "header=false", "0-1 1-2 2-3 3-4"),
         ("one-way.csv", "symmetrize=true", "0-1 1-2 2-0"),

@@ -36,7 +36,7 @@ def test_the_graph_is_the_saved_one(name, file, tmp_path):
 
 def test_a_path_without_a_suffix_is_a_file(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    nx.write_edgelist(nx.path_graph(7), "ring", data=False)
+    nx.write_edgelist(nx.cycle_graph(7), "ring", data=False)
     assert topologies.build("./ring", format="edges").n_agents == 7
     assert topologies.build("ring", 5).n_agents == 5
     with pytest.raises(GraphError, match="has no extension.*set graph.params.format"):

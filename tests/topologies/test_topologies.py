@@ -172,7 +172,7 @@ def test_every_format_gives_the_same_graph(tmp_path: Path) -> None:
     (tmp_path / "c.json").write_text(json.dumps([list(source[i]) for i in source]))
     lines = [f"{i} {j}" for i, j in source.edges]
     (tmp_path / "a.txt").write_text("# agents\n\n" + "\n".join(f"{line} 0.5  # weight" for line in lines))
-    (tmp_path / "a.csv").write_text("\n".join(line.replace(" ", ",") for line in lines))
+    (tmp_path / "a.csv").write_text("\n".join(line.replace(" ", ", ") for line in lines))
     files = sorted(tmp_path.iterdir())
     assert len(files) == 6
     for file in files:
