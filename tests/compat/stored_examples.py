@@ -6,6 +6,7 @@ from pathlib import Path
 
 import decentral
 from decentral import runner
+from decentral.runner.running import attempt
 
 
 class Stopped(RuntimeError):
@@ -25,7 +26,7 @@ class StopAfter(runner.Silent):
 
 def stop_after_checkpoint(experiment, last: int = 21) -> list:
     """Leave a run that was stopped after round `last`. Returns the models that it would have ended with."""
-    runner.attempt.HEARTBEAT = 0
+    attempt.HEARTBEAT = 0
     straight = runner.run(decentral.parse(experiment.table() | {"out": "straight"}))
     with suppress(Stopped):
         runner.run(experiment, force=True, watch=StopAfter(last))
