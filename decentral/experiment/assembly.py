@@ -35,15 +35,18 @@ from decentral.storage.run_record import DataFacts, Holding
 log = logs.Logger(__name__)
 
 
-def build_graph(experiment: Experiment) -> Graph:
+def build_graph(experiment: Experiment, despite_doubt: bool = False) -> Graph:
     """Build the graph of [graph], without the agents that are removed before the first round.
+
+    `despite_doubt` accepts a doubtful file as earlier releases did, to find and continue their runs.
 
     Raises:
         GraphError, ConfigError: If the graph is invalid, or the number of agents is missing or does not fit it.
     """
     table = experiment.graph
     seed = experiment.seed if table.seed is None else table.seed
-    graph = topologies.build(table.topology, table.agents or None, seed, **table.params)
+    build = topologies.build_despite_doubt if despite_doubt else topologies.build
+    graph = build(table.topology, table.agents or None, seed, **table.params)
     if graph.changes is not None and (experiment.faults or experiment.transport.on_loss == "continue"):
         why = "changes from round to round, and such a graph does not support losing agents"
         raise ConfigError(f'{graph.name} {why}: remove [[faults]] and transport.on_loss = "continue"')

@@ -328,6 +328,9 @@ def _graph(table: dict[str, Any]) -> dict[str, Any]:
             name, params = topologies.file_params(name)
             if params and isinstance(given := table.get("params", {}), dict):
                 table = {**table, "params": params | given}
+            path = name.removeprefix("file:")
+            if weights is None and topologies.from_file.is_mixing_matrix(path, table.get("params", {})):
+                table = {**table, "weights": {"name": "given", "matrix": path}}
             return {**table, "topology": name}
         family, colon, count = topology.rpartition(":")
         if colon and count.isdecimal() and family != "file" and not table.get("agents"):

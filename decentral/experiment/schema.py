@@ -473,7 +473,7 @@ class Experiment(Top, frozen=True, dict=True):
             raise ConfigError("with data.per_rank, the run folder depends on the data of all ranks: use outcome.folder")
         table = self.graph
         seed = self.seed if table.seed is None else table.seed
-        graph = topologies.build(table.topology, table.agents or None, seed, **table.params)
+        graph = topologies.build_despite_doubt(table.topology, table.agents or None, seed, **table.params)
         agents = (graph.without(self.gone) if self.gone else graph).ids
         names = site_paths.names_of(graph.names, agents)
         return combined(site_digests(self.data, name, names)["all"] for name in names)

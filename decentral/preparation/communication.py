@@ -81,6 +81,8 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
     has_chosen_weights = e.graph.weights != "metropolis"
     if graph.note and not (graph.ignores_weights and has_chosen_weights):
         log.warning(graph.note)
+    if graph.own_weights and not has_chosen_weights:
+        log.warning(f'{graph.name} is a mixing matrix. To use its weights, leave out graph.weights = "metropolis"')
     matrix = isinstance(e.graph.weights, dict) and "matrix" in e.graph.weights
     if graph.order == "natural" and "order" not in e.graph.params and (matrix or e.faults) and not e.gone:
         log.warning(

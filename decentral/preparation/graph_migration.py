@@ -110,7 +110,7 @@ class StoredGraph:
     def _from_file(self, e: Experiment) -> Graph | None:
         """Return the graph of all agents, if reading the file with the parameters of `e` gives the recorded one."""
         with suppress(GraphError):
-            graph = build_graph(replace(e, faults=[]))
+            graph = build_graph(replace(e, faults=[]), despite_doubt=True)
             if self._matches(graph.without(self.gone) if self.gone else graph):
                 return graph
         return None

@@ -76,7 +76,7 @@ def _data_digests(e: Experiment, data: Data | None = None) -> Iterator[tuple[str
     """Yield the digest of what a data function returns. It is called unless the `data` are given."""
     if "data.name" in references(e):
         if data is None:
-            graph = build_graph(e)
+            graph = build_graph(e, despite_doubt=True)
             data = Data.load(e, graph.n_agents + len(e.gone), graph=graph)
         yield DATA, _data_digest(data.dataset)
 

@@ -55,7 +55,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
         sites.check(e.data)
         if size := topologies.size(e.graph.topology, e.graph.agents, e.graph.params):
             memory.check_graph(*size)
-        graph = build_graph(e)
+        graph = build_graph(e, despite_doubt=True)
         _check_one_agent_per_rank(e, graph.n_agents, ranks)
         placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
         return graph.ids, placement, names_of(graph.names, graph.ids)
