@@ -20,7 +20,7 @@ from decentral.launcher import launched, launched_rank
 from decentral.report.reading.budget import Budget
 from decentral.report.tables.tidy import results
 from decentral.storage.recorder import unwritable
-from decentral.study import grid
+from decentral.study import grid, same_problem
 from decentral.study.tuned_study import Search, tune_study
 from decentral.study.workers import work_off
 from decentral.transport import status
@@ -51,7 +51,7 @@ def run_study(
         goal: What the trials minimize, as in `tune`, which also gets `network` and `t_g`.
         quiet: Whether to print only the outcome, and no progress.
         at: The budget at which the frame has the metrics, such as "rounds=500" or "end"; see `results`.
-        resume: Whether to keep the runs of another version, and those whose samples cannot be compared.
+        resume: Whether to keep the runs of another version, and those whose samples or objects cannot be compared in full.
 
     Returns:
         The frame of `results` for `network` and `t_g`, with one row per run. Its `attrs["folder"]` is the folder of the study.
@@ -159,6 +159,7 @@ def print_dropped(plan: grid.Study) -> None:
 
 def tune(plan: grid.Study, search: Search, workers: int, printer: Printer) -> grid.Study:
     """Tune a study, print the result, and return the study with new seeds."""
+    same_problem.check_functions([run.experiment for run in plan.runs])
     try:
         tuned = tune_study(plan, search, workers, join=False, printer=printer)
     finally:
@@ -171,6 +172,8 @@ def tune(plan: grid.Study, search: Search, workers: int, printer: Printer) -> gr
 def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool, resume: bool = False) -> int:
     """Execute these runs of a study together with the other ranks, and print the outcome. Returns the exit status."""
     rank, size = launched_rank(), max(1, launched())
+    experiments = [run.experiment for run in plan.runs]
+    same_problem.check_functions(experiments)
     printer = Printer(quiet or rank > 0)
     try:
         plan.folder.mkdir(parents=True, exist_ok=True)
@@ -182,6 +185,7 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
     finally:
         printer.stop()
     if rank == 0:
+        same_problem.check_records(experiments)
         try:
             comparison = grid.summary(plan)
         except OSError as error:

@@ -14,7 +14,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from decentral.cli.printing import duration, value_text
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, counted
 from decentral.experiment import marks, shell
 from decentral.logs import byte_text
 from decentral.report.reading.groups import groups, in_words
@@ -22,9 +22,10 @@ from decentral.report.reading.runs import Run
 from decentral.report.reading.targets import target_text
 from decentral.report.reading.tuned import COST_GOALS
 from decentral.report.tables.compare import WIDTH, number
-from decentral.report.tables.comparison import Comparison, Kind
+from decentral.report.tables.comparison import Comparison
 from decentral.runner.resuming.resume import done
-from decentral.study.grid import Estimate, Planned, Study, estimates, unsettled
+from decentral.study import notes
+from decentral.study.grid import Estimate, Planned, Study, estimates
 from decentral.study.trials import Tuning
 from decentral.study.tuned_study import TunedStudy
 from decentral.study.tuning import failure_notes, spent, write_results
@@ -98,26 +99,19 @@ def print_study(study: Study, ended: Counter[str], runs: int, comparison: Compar
     counts = [f"{ended[status]} {text}" for status, text in words.items() if ended[status]]
     if missing := runs - ended.total():
         counts.append(f"{missing} unfinished (continue with --resume)")
-    print(f"outcome   {runs} runs: {', '.join(counts) or 'the study has fewer runs than parts'}")
+    print(f"outcome   {counted(runs, 'run')}: {', '.join(counts) or 'the study has fewer runs than parts'}")
     if comparison:
-        for line in _study_notes(study, comparison):
+        for line in notes.lines(study, comparison):
             print(f"          {line}")
-    if others:
+    if others == 1:
+        print(f"          1 run of an earlier version of the study remains in {folder}; reports ignore it")
+    elif others:
         print(f"          {others} runs of an earlier version of the study remain in {folder}; reports ignore them")
     if ended:
         print(f"table     {folder / 'study.csv'}")
     if ended.total() > ended["failed"] + ended["refused"]:
         print(f"next      {shell.command('compare', folder, *study.options)}")
         print(f"          {shell.command('report', folder, *study.options)}")
-
-
-def _study_notes(study: Study, comparison: Comparison) -> list[str]:
-    """Return the notes on what became of the runs, and the runs that are to be repeated."""
-    notes = [note for note in comparison.notes if note.kind not in (Kind.MARK, Kind.SETTING, Kind.ADVICE)]
-    lines = [note.line for note in notes if f"{note.text}." not in study.dropped]  # these were printed at the start
-    if any(symbol in line for line in lines for symbol in marks.SYMBOLS.values()):
-        lines += [note.line for note in comparison.notes_of(Kind.MARK)]
-    return lines + [f"{count} x {note}" for note, count in unsettled(comparison.runs).most_common()]
 
 
 def print_tuned(tunings: Sequence[Tuning], command: str) -> None:

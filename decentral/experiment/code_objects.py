@@ -18,7 +18,7 @@ BUILD_A_MODULE = ("task", "model", "loss")
 
 def with_names(value: Any, key: Any = "") -> Any:
     """Return the value of a key with a name for each class and function in it, and a table for each component."""
-    if type(value) is dict:
+    if isinstance(value, dict):
         return {_key(inner): with_names(entry, inner) for inner, entry in value.items()}
     if type(value) in (list, tuple):
         return type(value)(with_names(entry, key) for entry in value)

@@ -31,8 +31,8 @@ from decentral.storage.run_record import Inputs, RunRecord
 
 DATA = "the data"
 GRAPH = "the graph"
-RESULT_IS_COMPARED = ("data.name", "graph.topology")
-"""The keys of the functions whose results have digests."""
+RESULTS = {"graph.topology": GRAPH, "data.name": DATA}
+"""The keys of the functions whose results have digests, with the descriptions of these."""
 SITE_PATTERN = re.compile(SITE.format(r"(\d+)"))
 
 
@@ -40,7 +40,7 @@ def _cheap_digests(e: Experiment, with_libraries: bool = False, line_end: bytes 
     """Yield a description and the digest of the code and of the user's graph, for which no data or model is loaded."""
     named = references(e)
     for key, name in named.items():
-        if key != "data.name" and not (key in RESULT_IS_COMPARED and objects.is_object(name)):
+        if key != "data.name" and not (key in RESULTS and objects.is_object(name)):
             yield f"the code of {key}", code_digest(name, with_libraries, line_end)
     if "graph.topology" in named:
         yield GRAPH, _graph_digest(e)
@@ -57,9 +57,10 @@ def _graph_digest(e: Experiment) -> str:
 def _built_in_digests(e: Experiment) -> Iterator[tuple[str, str]]:
     """Yield the digests of this package's code in the components. Those of another version have other descriptions."""
     method, estimator = e.method()
-    kinds = {"method": type(method), "estimator": type(estimator), "problem": problems.load(e.problem["name"])}
+    kinds = {"problem": problems.load(e.problem["name"]), "estimator": type(estimator)}
     if dataclasses.is_dataclass(compressor := getattr(method, "compressor", None)):
         kinds["compressor"] = type(compressor)
+    kinds["method"] = type(method)  # It may import the others, so it comes last.
     for what, kind in kinds.items():
         yield f"the source of the {what} in decentral {__version__}", built_in_sources.digest(kind)
 
@@ -100,7 +101,7 @@ def references(e: Experiment) -> dict[str, str]:
 def unverifiable_object(e: Experiment) -> str:
     """Return the name of a class or function in memory that may compute otherwise with the same digest, or ""."""
     for key, reference in references(e).items():
-        if objects.is_object(reference) and key not in RESULT_IS_COMPARED:
+        if objects.is_object(reference) and key not in RESULTS:
             return objects.shown(reference)
     return ""
 

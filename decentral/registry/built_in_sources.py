@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -19,7 +18,7 @@ IMPORT = re.compile(
 def digest(kind: type) -> str:
     """Return a digest of the files of a class's built-in bases, and of those that they import from the packages of components."""
     modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
-    files = [Path(str(sys.modules[module].__file__)) for module in modules]
+    files = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
     digests: dict[Path, str] = {}
     for file in files:  # The list grows.
         if file not in digests and file.is_file():

@@ -21,7 +21,6 @@ import itertools
 import json
 import math
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields
@@ -33,7 +32,7 @@ from typing import Any
 from msgspec import Struct, field, to_builtins
 from msgspec.structs import replace
 
-from decentral import algorithms, compressors, data
+from decentral import algorithms, compressors, data, logs
 from decentral.algorithms.base import open_choices
 from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
@@ -49,7 +48,7 @@ from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import setup
 from decentral.registry import construct
-from decentral.report.reading.runs import LISTED, STUDY, Run, check_study, listed_runs, read_runs, unlisted_runs
+from decentral.report.reading.runs import LISTED, STUDY, check_study, listed_runs, read_runs, unlisted_runs
 from decentral.report.reading.tuned import StoredTuning
 from decentral.report.tables.comparison import Comparison, compared
 from decentral.report.tables.tidy import by_run, to_csv
@@ -152,6 +151,11 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
 
 def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Path) -> Study:
     """Do what `load` does with the content of a file. `path` gives the default name, and the folder of `study.base`."""
+    with logs.listening(logs.without_repeats(logs.current_listener() or logs.to_warnings)):
+        return _planned(tables, overrides, path)
+
+
+def _planned(tables: dict[str, Any], overrides: Sequence[Override], path: Path) -> Study:
     overridden = set(map(_key_of, overrides))
     of_study = [one for one in overrides if _key_of(one).startswith("study.")]
     overrides = [one for one in overrides if one not in of_study]
@@ -460,32 +464,6 @@ def summary(study: Study) -> Comparison | None:
         comparison = compared(read_runs(*folders))
         write_text(study.folder / "study.csv", to_csv(by_run(comparison)))
     return comparison
-
-
-def unsettled(runs: Sequence[Run]) -> Counter[str]:
-    """Return the reasons to run some runs of a study again or further, each with its number of runs."""
-    notes: Counter[str] = Counter()
-    expected: dict[str, float] = {}
-    short = 0
-    for run in runs:
-        record = run.run_record
-        if run.status != "failed" and record.other_version:
-            notes[f"was computed by {record.other_version}, and may differ now: without --resume, it runs again"] += 1
-        if record.changes:
-            notes["was continued with --accept-changes: remove its folder to run it again"] += 1
-        if (run.folder / "unused").is_dir():
-            notes["has unused checkpoints in its subfolder unused/"] += 1
-        asked, used = run.settings.get("data.name"), record.data.name
-        if asked and used and used != asked:
-            notes[f'used the data "{used}" because "{asked}" was unavailable: run the same command to retry'] += 1
-        needed = record.expected_rounds or 0
-        if run.status == "finished" and record.target and not run.has_fault and needed > run.rounds:
-            expected[run.label] = max(needed, expected.get(run.label, 0))
-            short += 1
-    if short:
-        needs = ", ".join(f"{label} up to {count:,.0f}" for label, count in expected.items())
-        notes[f"missed its target, and was expected to need more rounds: {needs}"] = short
-    return notes
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,7 @@ from threadpoolctl import threadpool_limits
 
 from decentral import logs, runner
 from decentral._version import __version__
-from decentral.errors import ConfigError, DecentralError, import_failure
+from decentral.errors import ConfigError, DecentralError, counted, import_failure
 from decentral.experiment import Experiment
 from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
@@ -36,7 +36,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner.driver import run_as_requested
 from decentral.runner.resuming.changed_inputs import family
 from decentral.runner.resuming.checkpoint_choice import Request
-from decentral.runner.resuming.resume import done, set_aside_if_outdated
+from decentral.runner.resuming.resume import OUTDATED, done, set_aside_if_outdated
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
 from decentral.storage.formats import FORMATS
@@ -135,9 +135,13 @@ def work_off(
 def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
     """Set aside the stored runs that must be repeated. A child does it, because a user's code may not survive a fork."""
     stored = [e for e in runs if done(e) or _is_of_other_version(e.folder)]
-    if stored:
-        with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
-            list(child.map(partial(set_aside_if_outdated, resume=resume), stored))
+    if not stored:
+        return
+    with logs.listening(mute=True), ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
+        reasons = Counter(filter(None, child.map(partial(set_aside_if_outdated, resume=resume), stored)))
+    for why, count in reasons.items():
+        place = Path(runs[0].out) / OUTDATED
+        log.warning(f"{why}, so the study repeats {counted(count, 'run')}. Earlier results are now in {place}")
 
 
 def _is_of_other_version(folder: Path) -> bool:

@@ -174,14 +174,16 @@ try:
     decentral.run({str(first.folder / "config.toml")!r})
 except decentral.DecentralError as error:
     print(error)
+print(decentral.predict({str(first.folder)!r}, [[1.0] * 5]))
 exec({CELL!r})
 keys = {json.dumps(job(tmp_path))}
 keys["algorithm"]["name"] = Mine
 print(decentral.run(keys, resume=True).again)
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=100, check=True)
-    refusal, again = done.stdout.splitlines()
+    refusal, predicted, again = done.stdout.splitlines()
     assert "is an object of another Python process" in refusal
+    assert predicted == str(decentral.predict(first, [[1.0] * 5]))
     assert again == "True"
 
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import decentral
-from decentral.study import grid, trials
+from decentral.study import notes, trials
 
 pytestmark = pytest.mark.core
 
@@ -48,10 +48,10 @@ def test_a_trial_is_validated_beyond_its_target_and_against_the_untuned_one(expe
 @pytest.mark.parametrize(
     ("facts", "words"),
     [
-        ({"other_version": "0.1.0"}, "computed by 0.1.0"),
+        ({"other_version": "0.1.0"}, "came from 0.1.0"),
         ({"changes": ["job.py"]}, "--accept-changes"),
         ({"data": SimpleNamespace(name="digits")}, '"digits" because "mnist"'),
-        ({"target": {"loss": 0.1}, "expected_rounds": 50}, "EXTRA up to 50"),
+        ({"target": {"loss": 0.1}, "expected_rounds": 50}, "up to 50 for EXTRA"),
     ],
 )
 def test_unsettled_runs_are_counted_by_reason(facts, words, tmp_path):
@@ -69,6 +69,6 @@ def test_unsettled_runs_are_counted_by_reason(facts, words, tmp_path):
             has_fault=False,
         )
 
-    ((reason, count),) = grid.unsettled([run(**facts), run(), run(**facts)]).items()
+    ((reason, count),) = notes.unsettled([run(**facts), run(), run(**facts)]).items()
     assert words in reason
     assert count == 2

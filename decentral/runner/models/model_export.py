@@ -11,7 +11,7 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError
-from decentral.experiment import Experiment, load
+from decentral.experiment import Experiment
 from decentral.metrics.running_statistics import stored_statistics
 from decentral.networks import task_digest, weights
 from decentral.networks.pretrained import save as save_pretrained
@@ -19,6 +19,7 @@ from decentral.networks.tensors import import_torch
 from decentral.preparation import inputs, losses
 from decentral.runner.models import coefficient_table, linear_model
 from decentral.runner.models.model_choice import chosen_models, folder_of, record_of
+from decentral.runner.models.stored_experiment import stored_experiment
 from decentral.state import Array
 from decentral.storage.layout import Layout
 from decentral.storage.models import Models
@@ -161,7 +162,7 @@ def _layout_and_others(folder: Path, record: RunRecord, trained_only: bool) -> t
 
 def _rebuilt(folder: Path) -> tuple[Experiment, Any]:
     """Return the configuration of a run, and a problem with its initial module. This runs the user's code."""
-    e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
+    e = stored_experiment(folder)
     if not e.kind.has_module:
         raise ConfigError(f'{folder} is a run of "{e.problem["name"]}", not of a network: its models are in final.npz')
     with logs.listening(mute=True):

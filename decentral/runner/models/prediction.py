@@ -16,11 +16,12 @@ from decentral.data import encoder, sparse, typed_columns
 from decentral.data.table_source import places_of
 from decentral.data.typed_table import Column
 from decentral.errors import ConfigError, DataError, RunWarning
-from decentral.experiment import Experiment, load
+from decentral.experiment import Experiment
 from decentral.metrics.running_statistics import final_statistics
 from decentral.problems.base import softmax
 from decentral.runner.models.linear_model import LOGISTIC, classes_of, require_scaling
 from decentral.runner.models.model_choice import folder_of
+from decentral.runner.models.stored_experiment import stored_experiment
 from decentral.state import Array
 from decentral.storage.records import read_run_record, read_with_mean
 from decentral.storage.run_record import DataFacts
@@ -70,7 +71,7 @@ def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False
         warnings.warn(f"{notice} of this run", RunWarning, stacklevel=2)
     if record.shortfall:
         warnings.warn(f"{folder} {record.shortfall}", RunWarning, stacklevel=2)
-    e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
+    e = stored_experiment(folder)
     described = record.data
     e.kind.check_prediction(folder)
     if not e.data or described.text:

@@ -1,0 +1,59 @@
+"""Refuse a study whose runs of one seed get other data or another graph from the user's function."""
+
+from __future__ import annotations
+
+import json
+import multiprocessing
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import suppress
+
+from decentral import logs
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment
+from decentral.preparation import inputs
+from decentral.registry import objects
+from decentral.storage.records import read_run_record
+
+
+def check_functions(runs: Sequence[Experiment]) -> None:
+    """Before any run, call each function twice with one seed. A child does it, because a user's code may not survive a fork."""
+    runs_of_seed = Counter(e.seed for e in runs)
+    examples: dict[str, Experiment] = {}
+    for e in runs:
+        if runs_of_seed[e.seed] > 1 and inputs.references(e).keys() & inputs.RESULTS.keys():
+            examples.setdefault(json.dumps([e.data.get("name"), e.data.get("params"), e.graph.topology]), e)
+    for e in examples.values():
+        first = second = {}
+        # If the function fails, the runs record that.
+        with suppress(Exception, SystemExit), ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
+            first, second = child.map(_digests, [e, e])
+        _compare(e, first, second)
+
+
+def check_records(runs: Sequence[Experiment]) -> None:
+    """Compare what the runs of each setting have recorded. A function may read a file that has changed in between."""
+    first: dict[str, Mapping[str, str]] = {}
+    for e in runs:
+        if not inputs.references(e).keys() & inputs.RESULTS.keys():
+            continue
+        record = read_run_record(e.folder)
+        is_comparable = not (record.other_version or record.changes or record.lost)
+        if is_comparable and record.inputs.digests:
+            _compare(e, first.setdefault(e.setting, record.inputs.digests), record.inputs.digests)
+
+
+def _digests(e: Experiment) -> dict[str, str]:
+    with logs.listening(mute=True):
+        return inputs.of_functions(e)
+
+
+def _compare(e: Experiment, first: Mapping[str, str], second: Mapping[str, str]) -> None:
+    for key, what in inputs.RESULTS.items():
+        if first.get(what) != second.get(what):
+            raise ConfigError(
+                f'{key} = "{objects.shown(e.settings[key])}": {what} changed between two calls with seed {e.seed}, so the '
+                "runs would solve different problems. Give the function a parameter seed, and draw only from that, "
+                "as with numpy.random.default_rng(seed)"
+            )
