@@ -28,7 +28,10 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
     text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions and a paragraph on the set-up"
     add("--width", help=text)
-    add("--name", help="with --width: prefix of the LaTeX labels (default: the names of the folder and the study)")
+    add(
+        "--name",
+        help="with --width: prefix of the LaTeX labels and PDF files (default: for labels, the names of the folder and the study)",
+    )
     add("--no-titles", action="store_true", help="omit the titles of the figures")
     add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")
     add_shared_arguments(parser)
@@ -88,8 +91,8 @@ def report(options: Namespace) -> None:
         print(f"LaTeX in the same folder as the page: {names}", file=sys.stderr)
     print(f"figures in the same folder as the page ({', '.join(formats)}):", file=sys.stderr)
     figures = [Path(name).stem for name in files if name.endswith(f".{formats[0]}")]
-    if options.width:  # without the copies that LaTeX includes
-        figures = [name for name in figures if f"{name}.tex" in files]
+    if options.name and formats[0] == "pdf":
+        figures = [name.removeprefix(f"{options.name}-") for name in figures]
     if options.figure:
         print(f"  {', '.join(figures)}", file=sys.stderr)
     for usual, what in CONTENTS.items():

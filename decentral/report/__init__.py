@@ -9,7 +9,7 @@ from pathlib import Path
 
 from decentral.errors import ConfigError, counted, need, unknown
 from decentral.report import html, paper
-from decentral.report.drawing import figures, plots
+from decentral.report.drawing import figures, grid_maps, plots
 from decentral.report.drawing.choice import Plot, Scales, compared_for_figures
 from decentral.report.drawing.heat_maps import heat_map
 from decentral.report.drawing.own_axes import draw
@@ -28,9 +28,11 @@ __all__ = [
 CONTENTS = {
     ("by-graph",): "a curve for each graph, by method",
     ("heatmap",): "methods against graphs",
+    (grid_maps.NAME,): "two keys of a method, with the unstable cells",
     ("agents", "gap", "properties"): "cost to reach the target, by varied setting",
     ("overview", *COSTS): "error against each cost",
     ("consensus",): "consensus error against rounds",
+    ("compression_error",): "compression error against rounds",
     ("training",): "training loss and gradient norm against rounds",
     ("graph", "split"): "graph and data partition",
 }
@@ -75,8 +77,8 @@ def report(
         figure: The figures to draw in place of the usual ones, each as METRIC:COST, such as "test_error:ideal_bits".
         xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
         yscale: The scale of their metric.
-        name: With `width`, the prefix of the LaTeX labels and of the included files, which tells several reports in one
-            paper apart. By default it is made of the names of the folder and the study.
+        name: With `width`, the prefix of the LaTeX labels and of the PDF files, which tells several reports in one
+            paper apart. By default only the labels have one, made of the names of the folder and the study.
         traffic: How all tables and figures count traffic: "bytes", "ideal_bits" (as papers do) or "bits" (with headers).
             By default it is in bytes, unless `figure` or `at` names bits.
         progress: A function such as `print`. It is called before each step with a text such as "figure 3 of 17: rounds".
@@ -116,10 +118,10 @@ def report(
     if width is None:
         pictures = plots.pictures(comparison, None, forecasts, chosen, scales)
     else:
-        if name is None:
-            name = paper.default_name(runs, folder)
         pictures, formats = paper.pictures(comparison, width, chosen, scales), list(dict.fromkeys([*formats, "pdf"]))
-        files = {file: text.encode() for file, text in paper.latex_files(comparison, pictures, width, name).items()}
+        of_labels = paper.default_name(runs, folder) if name is None else name
+        latex = paper.latex_files(comparison, pictures, width, of_labels, name or "")
+        files = {file: text.encode() for file, text in latex.items()}
     images = []
     for number, picture in enumerate(pictures, start=1):
         if progress:
@@ -134,7 +136,7 @@ def report(
         images.append((picture.name, caption, rendered["png"]))
         files |= {f"{picture.name}.{format}": rendered[format] for format in formats}
         if name:
-            files[f"{paper.in_paper(name, picture.name)}.pdf"] = files[f"{picture.name}.pdf"]
+            files[f"{paper.in_paper(name, picture.name)}.pdf"] = files.pop(f"{picture.name}.pdf")
     write_report(folder, html.page_of(comparison, images), files)
     return folder / PAGE
 

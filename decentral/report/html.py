@@ -12,12 +12,13 @@ from decentral.errors import need
 from decentral.experiment import marks, shell
 from decentral.logs import number
 from decentral.report import page_data
+from decentral.report.drawing import grid_maps
 from decentral.report.drawing.figures import COLORS, MARK, looks_of
 from decentral.report.drawing.plots import left_out
 from decentral.report.note import Kind
 from decentral.report.paragraph import paragraph
 from decentral.report.reading.groups import Group, listed, method_titles, quoted, range_in_words, value_in_words
-from decentral.report.reading.runs import COSTS, Run, find_runs, flat, maximized, networks_of
+from decentral.report.reading.runs import COSTS, Run, find_runs, flat, maximized
 from decentral.report.reading.targets import looser
 from decentral.report.reading.unrecorded import lacks_curve
 from decentral.report.tables import notes
@@ -27,10 +28,12 @@ from decentral.report.tables.differences import tuned_values
 from decentral.report.tables.graph_verdict import graph_verdict
 from decentral.report.tables.rows import without_costs
 from decentral.report.tables.verdict import opening, scope, summary
-from decentral.report.wording import aim_in_words, how_counted
+from decentral.report.wording import aim_in_words, how_counted, how_timed
 
 TITLE = 60  # characters that fit one line
 SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume
+LEADING = {"by-graph": "Which graph", "heatmap": "Which method on which graph", grid_maps.NAME: "Which values"}
+"""The figures that precede the table, with their headings."""
 
 
 def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) -> str:
@@ -88,12 +91,13 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         footnotes=footnotes,
         left_out=left_out(comparison),
         columns=columns,
-        counting=how_counted(column.key for column in columns),
+        counting=[*how_counted(column.key for column in columns), *how_timed(runs)],
         phone=Priority.PHONE,
         tuned=tuned_values(rows),
-        times=_times(runs),
-        leading=[figure for name in ("by-graph", "heatmap") for figure in figures if figure["name"] == name],
-        figures=[figure for figure in figures if figure["name"] not in (*COSTS, "by-graph", "heatmap")],
+        leading=[
+            (heading, figure) for name, heading in LEADING.items() for figure in figures if figure["name"] == name
+        ],
+        figures=[figure for figure in figures if figure["name"] not in (*COSTS, *LEADING)],
         folded=[figure for figure in figures if figure["name"] in COSTS],  # the overview shows most of them
         methods=[_method(group) for group in together[:SHOWN]],
         more=len(together[SHOWN:]),
@@ -242,24 +246,6 @@ def _other_comparison(comparison: Comparison, folders: Sequence[Path]) -> tuple[
 
 def _run_command(run: Run, *options: str) -> str:
     return shell.command("run", run.folder / "config.toml", *options)
-
-
-def _times(runs: Sequence[Run]) -> str:
-    """Describe how the modelled time was computed."""
-    cost = runs[0].run_record.cost
-    if any(networks_of(runs)):
-        return "computed from the gradients and the traffic of each run, on the network named above"
-    text = "in arbitrary units, and not in seconds: gradients per agent · t_g + exchanges · t_c"
-    if any(run.run_record.retransmits for run in runs):
-        text += " + waits for retransmissions"
-    if cost.per_agent:
-        text += ", for each agent at its own speed,"
-    if cost.t_g is None or cost.t_c is None:
-        return f"{text}, as the runs recorded it"
-    if cost.t_server:
-        prices = f"t_g = {cost.t_g:g}, t_c = {cost.t_c:g} and t_server = {cost.t_server:g}"
-        return f"{text} + cohorts · t_server with {prices}"
-    return f"{text} with t_g = {cost.t_g:g} and t_c = {cost.t_c:g}"
 
 
 def _values(values: Iterable[float | None]) -> str:

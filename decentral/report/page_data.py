@@ -16,6 +16,7 @@ from decentral.report.reading.groups import Group, value_in_words
 from decentral.report.reading.runs import COSTS, FloatArray, cost_in_words, networks_of
 from decentral.report.reading.targets import with_curve
 from decentral.report.tables.rows import Row
+from decentral.report.tables.verdict import main_cost
 
 POINTS = 200  # of a curve, at most
 CELLS = 250_000  # numbers of all curves together, at most: a page of 600 different runs stays small
@@ -56,7 +57,7 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
             name: level if level and level > 0 else None for name, level in levels.items()
         },  # on a logarithmic axis
         "axes": {axis: names[axis] for axis in axes},
-        "traffic": rows[0].traffic,
+        "cost": main_cost(rows),
         "metrics": {name: LETTERS.get(name, name) for name in metrics},
         "expected": EXPECTED,
         "notes": {name: " ".join(note.line for note in notes_on_curves(groups, name)) for name in metrics},

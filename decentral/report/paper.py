@@ -11,23 +11,29 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from decentral.errors import ConfigError, need
-from decentral.report.drawing import cost_plots, heat_maps, plots
+from decentral.report.drawing import cost_plots, grid_maps, heat_maps, plots
 from decentral.report.drawing.choice import Plot, Scales, caption_notes, shown_rows
-from decentral.report.drawing.figures import MARK, Picture, blank, legend, styled, words_above
+from decentral.report.drawing.figures import MARK, Picture, blank, styled, words_above
+from decentral.report.drawing.legends import legend
 from decentral.report.drawing.own_axes import OF_COSTS, cost_panels
 from decentral.report.escaping import for_latex
 from decentral.report.folder import safe_name
 from decentral.report.paragraph import paragraph
-from decentral.report.reading.runs import COST_WORDS, LISTED, Run
+from decentral.report.reading.runs import LISTED, Run, cost_in_words, networks_of
 from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.latex import WIDTHS, latex_table, points_of, tuned_latex
 from decentral.report.tables.rows import Row
-from decentral.report.wording import HOW_COUNTED, aim_in_words, metric_as_subject
+from decentral.report.tables.verdict import main_cost
+from decentral.report.wording import aim_in_words, how_counted, how_timed, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 HEADER = f"% Written by {MARK}, which replaces this file each time. Edit a copy."
+OWN_FOLDER = (
+    r"\providecommand\CurrentFilePath{}\edef\folder{\ifx\CurrentFilePath\empty\else\CurrentFilePath/\fi}" + "\n"
+)
+"""Defines the folder of the file that LaTeX is reading, so that a float finds its own figure among those of several reports."""
 POINTS_PER_INCH = 72.27  # TeX's points
 SMALLEST_FONT = 7.0
 NARROWEST_CELL = 0.4  # inches, in a heat map
@@ -42,16 +48,14 @@ def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot],
     has_room = len({row.group.label for row in rows}) * NARROWEST_CELL < 0.8 * inches
     if heat_maps.compares_graphs(rows) and has_room and not chosen:
         drawn.insert(0, heat_maps.picture(comparison, width=inches))
+    if grid_maps.grids_of(comparison.rows) and not chosen:
+        drawn.insert(0, grid_maps.picture(comparison, width=inches))
     remarks = [*caption_notes(comparison), *plots.left_out(comparison)]
     if any(row.count for row in rows):
         remarks.insert(0, "(k/n): k of n runs reached the target.")
     for k, picture in enumerate(drawn):
         sentences = [picture.caption, *(note.in_paper for note in picture.notes), *remarks]
         drawn[k] = replace(picture, caption=" ".join(sentences), notes=())
-    if not chosen:
-        for picture in plots.setting_pictures(comparison.runs):
-            picture.figure.set_figwidth(inches)
-            drawn.append(picture)
     for picture in drawn:
         for text in picture.figure.findobj(need("matplotlib.text", "a figure").Text):
             text.set_fontsize(max(text.get_fontsize(), SMALLEST_FONT))
@@ -59,17 +63,22 @@ def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot],
 
 
 def _of_costs(rows: Sequence[Row], comparison: Comparison, inches: float) -> Iterator[Picture]:
-    """Yield the traffic to reach the target against each setting that varies."""
-    started = cost_plots.drawable(rows)
+    """Yield the time, or else the traffic, to reach the target against each setting that varies."""
+    started, cost = cost_plots.drawable(rows), main_cost(rows)
+    subject = f"{cost_in_words(cost, networks_of(comparison.runs)).capitalize()} {aim_in_words(comparison)}"
     for name, setting in OF_COSTS.items():
+        if name == "properties" and grid_maps.grids_of(rows):  # The heat map shows these costs.
+            continue
         with suppress(ConfigError):  # the runs do not have this figure
-            caption = f"{COST_WORDS[comparison.traffic].capitalize()} {aim_in_words(comparison)}, against {setting}. "
-            caption += f"{cost_plots.caption(started)} {HOW_COUNTED[comparison.traffic]}"
-            yield Picture(name, _cost_figure(name, started, comparison.traffic, comparison.to, inches), caption)
+            figure = _cost_figure(name, started, cost, comparison.to, inches)
+            if name == "properties":
+                setting = f"the {cost_plots.varied_in_words(started)}"
+            caption = [f"{subject}, against {setting}.", cost_plots.caption(started), *how_counted([cost])]
+            yield Picture(name, figure, " ".join([*caption, *how_timed(comparison.runs, [cost])]))
 
 
-def _cost_figure(name: str, rows: Sequence[Row], traffic: str, to: Mapping[str, float], inches: float) -> Figure:
-    panels = cost_panels(name, rows, traffic, to)
+def _cost_figure(name: str, rows: Sequence[Row], cost: str, to: Mapping[str, float], inches: float) -> Figure:
+    panels = cost_panels(name, rows, cost, to)
     if len(panels) > 4:
         raise ConfigError(f'the figure "{name}" has too many panels')
     columns = min(len(panels), max(int(inches / 3), 1))
@@ -106,8 +115,13 @@ def in_paper(report: str, name: str) -> str:
     return "-".join(filter(None, (report, name)))
 
 
-def latex_files(comparison: Comparison, drawn: Sequence[Picture], width: str | float, report: str) -> dict[str, str]:
-    """Return a complete float with its caption for each figure and table, and the paragraph on the set-up, by file."""
+def latex_files(
+    comparison: Comparison, drawn: Sequence[Picture], width: str | float, report: str, prefix: str = ""
+) -> dict[str, str]:
+    """Return a complete float with its caption for each figure and table, and the paragraph on the set-up, by file.
+
+    The labels begin with the name `report`, and the names of the included PDF files with `prefix`.
+    """
     star = "*" if points_of(width) > 1.5 * WIDTHS["column"] else ""
 
     def float_of(kind: str, name: str, caption: str, content: str) -> str:
@@ -128,7 +142,7 @@ def latex_files(comparison: Comparison, drawn: Sequence[Picture], width: str | f
             "table", "tuned", "The values chosen for each setting. A range is over the seeds.", tuned
         )
     for picture in drawn:
-        image = rf"\centering\includegraphics{{{in_paper(report, picture.name)}}}"
+        image = rf"{OWN_FOLDER}\centering\includegraphics{{\folder {in_paper(prefix, picture.name)}}}"
         files[f"{picture.name}.tex"] = float_of("figure", picture.name, picture.caption, image)
     return files
 

@@ -9,15 +9,18 @@ from pathlib import Path
 
 import numpy as np
 
-from decentral.algorithms.choice import Source
+from decentral import algorithms
 from decentral.errors import counted
 from decentral.metrics.names import METRICS
 from decentral.report.reading.groups import Group, in_words, listed, problem_text, quoted, range_in_words
+from decentral.report.reading.keys import is_factor
 from decentral.report.reading.runs import Run, maximized, title_of
 from decentral.report.reading.tuned import Tuned, how_tuned
 from decentral.report.tables.comparison import Comparison
-from decentral.report.tables.differences import ABSENT, STEP, TUNED, chosen_by
-from decentral.report.wording import HOW_COUNTED, metric_in_words, target_in_words
+from decentral.report.tables.differences import ABSENT, STEP, TUNED, chosen_in_plain_words
+from decentral.report.tables.notes import network_notes
+from decentral.report.tables.rows import is_timed
+from decentral.report.wording import HOW_COUNTED, how_timed, key_in_words, metric_in_words, target_in_words
 
 MOST_NAMED = 12
 """A longer series ends with the number of its other items."""
@@ -33,11 +36,17 @@ PARTITIONS = {
     "balanced-dirichlet": "in balanced Dirichlet-distributed shares of each class",
     "classes": "by class",
     "group": "by group",
+    "as the data says": "as the data set assigns them",
 }
 GRADIENTS = {"sgd": "minibatch", "saga": "SAGA", "svrg": "SVRG", "l-svrg": "loopless SVRG"}
-OWN_COMPRESSION = ("powergossip", "pairs")
-"""The built-in methods that compress without a compressor."""
 GOALS = {"modelled": "modelled time", "measured": "measured seconds"}
+HOW_CHOSEN = {
+    ABSENT: "",
+    TUNED: "tuned",
+    "fixed": "fixed in advance",
+    "partly automatic": "partly fixed in advance and partly chosen automatically",
+    "automatic": "chosen automatically in each run",
+}
 AGREEMENT = 1e-4
 """The relative difference up to which two recorded values are the same."""
 FEWEST_CHANGES = 3
@@ -59,6 +68,7 @@ def paragraph(comparison: Comparison) -> str:
         _seeds(together),
         *_stopping(runs),
         HOW_COUNTED[comparison.traffic],
+        *_time(comparison),
         *_coincidences(together),
     ]
     return " ".join(sentences)
@@ -149,8 +159,10 @@ def _graphs(runs: Sequence[Run]) -> Iterator[str]:
     if graphs:
         subject = "The graphs are" if len(graphs) > 1 else "The graph is"
         yield f"{subject} {_series(map(_graph, graphs.values()))}."
-    if weights := _series((run.run_record.graph.weights or "" for run in runs), "or"):
-        yield f"The mixing matrix has {weights.replace('metropolis', 'Metropolis')} weights."
+    mixing = [run for run in runs if run.uses_weights]
+    if weights := _series((run.run_record.graph.weights or "" for run in mixing), "or"):
+        whose = f" of {_series(quoted(run.label) for run in mixing)}" if len(mixing) < len(runs) else ""
+        yield f"The mixing matrix{whose} has {weights.replace('metropolis', 'Metropolis')} weights."
     for key, event in (("network.loss", "A message is lost"), ("network.sleep", "An agent skips a round")):
         probabilities = sorted({run.settings.get(key, 0.0) for run in runs})
         if any(probabilities):
@@ -172,7 +184,7 @@ def _graph(runs: Sequence[Run]) -> str:
     if facts[0].messages is not None:
         details.append("time-varying")
     details += [_amount((graph.agents for graph in facts), "agent"), _amount((graph.edges for graph in facts), "edge")]
-    if gap := range_in_words((graph.gap for graph in facts), digits=2):
+    if gap := range_in_words((run.run_record.graph.gap for run in runs if run.uses_weights), digits=2):
         details.append(f"spectral gap {gap}")
     if any(run.run_record.lost for run in runs):
         details.append("after the loss of agents")
@@ -201,7 +213,9 @@ def _compression(run: Run) -> str:
     record = run.run_record
     if run.is_isolated:
         return "not sent"
-    if "compressor" not in record.parameters and (record.algorithm in OWN_COMPRESSION or "algorithm" in record.files):
+    method = run.built_in_method
+    may_encode = method is None or isinstance(method, algorithms.PowerGossip | algorithms.Pairs)
+    if may_encode and "compressor" not in record.parameters:
         return "encoded by the method itself"
     table = dict(record.parameters.get("compressor") or {})
     name = table.pop("name", "identity")
@@ -228,6 +242,11 @@ def _work(runs: Sequence[Run]) -> str:
 def _step_sizes(runs: Sequence[Run]) -> Iterator[str]:
     if how := _by_method(runs, lambda own: _series(map(_how_chosen, own), "or")):
         yield f"The step sizes are {how}."
+    factors = [key for run in runs for key in run.settings if is_factor(key)]
+    for key in dict.fromkeys(factors):
+        values = sorted({run.settings[key] for run in runs if key in run.settings})
+        name = key_in_words(key).removesuffix(" factor")
+        yield f"The {name} is then multiplied by {_series((f'{value:g}' for value in values), 'or')}."
     tunings = {run: how_tuned(run) for run in runs if run.is_tuned}
     if not any(tuning.goal for tuning in tunings.values()):
         return
@@ -241,18 +260,10 @@ def _step_sizes(runs: Sequence[Run]) -> Iterator[str]:
 
 
 def _how_chosen(run: Run) -> str:
-    ways = set(chosen_by(run).split(", "))
-    if ways == {ABSENT}:
-        return ""
-    if ways == {TUNED} and how_tuned(run).goal and not run.is_tuned:
+    way = chosen_in_plain_words(run)
+    if way == TUNED and how_tuned(run).goal and not run.is_tuned:
         return "left untuned"
-    if TUNED in ways:
-        return "tuned"
-    if ways <= {Source.GIVEN, Source.DEFAULT, Source.PAPER}:
-        return "fixed in advance"
-    if Source.GIVEN in ways:
-        return "partly fixed in advance and partly chosen automatically"
-    return "chosen automatically in each run"
+    return HOW_CHOSEN[way]
 
 
 def _effort(tunings: Sequence[Tuned]) -> str:
@@ -300,6 +311,13 @@ def _length(run: Run) -> str:
     return counted(rounds, "round") if isinstance(rounds, int) else ""
 
 
+def _time(comparison: Comparison) -> list[str]:
+    """State the model of time, if the user has described one."""
+    if not is_timed(comparison.runs):
+        return []
+    return how_timed(comparison.runs) + [note.in_paper for note in network_notes(comparison.runs)]
+
+
 def _coincidences(together: Sequence[Group]) -> Iterator[str]:
     """Name the methods whose runs have the same errors, and say if LEAD and CEDAS differ only in their parameters."""
     places: dict[tuple[str, ...], list[str]] = {}
@@ -312,8 +330,8 @@ def _coincidences(together: Sequence[Group]) -> Iterator[str]:
         else:
             yield f"{listed(names)} coincide: all their recorded errors agree."
     runs = [run for group in together for run in group.runs if run.rows]
-    lead = [run.label for run in runs if run.run_record.algorithm == "lead"]
-    cedas = [run for run in runs if run.run_record.algorithm == "cedas"]
+    lead = [run.label for run in runs if run.origin and type(run.built_in_method) is algorithms.LEAD]
+    cedas = [run for run in runs if run.origin and type(run.built_in_method) is algorithms.CEDAS]
     if lead and cedas and not any(run.run_record.parameters.get("decay") or run.schedule for run in cedas):
         yield "With a constant step size, CEDAS is LEAD with a rescaled dual variable."
 

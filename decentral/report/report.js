@@ -242,8 +242,8 @@ function start() {
   fill(find("cost"), Object.entries(data.axes));
   fill(find("only"), [["", "all"], ...[...new Set(data.groups.flatMap(group => group.set))].map(set => [set, set])]);
   find("metric").value = Object.keys(data.target).find(metric => metric in data.metrics) ?? Object.keys(data.metrics)[0];
-  find("axis").value = find("cost").value = data.traffic;
-  const ends = data.groups.filter(group => group.where === find("where").value).map(group => group.cost[data.traffic][1]).filter(Boolean);
+  find("axis").value = find("cost").value = data.cost;
+  const ends = data.groups.filter(group => group.where === find("where").value).map(group => group.cost[data.cost][1]).filter(Boolean);
   find("log").checked = Math.max(...ends) > 12 * Math.min(...ends);
   const varies = data.properties.length && data.groups.some(group => group.cost.rounds[1] != null);
   find("varied").hidden = !varies;

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 from decentral.report.escaping import DIGITS, SUPERSCRIPTS
 from decentral.report.reading.budget import END, Budget
-from decentral.report.reading.runs import Run, maximized
+from decentral.report.reading.groups import range_in_words
+from decentral.report.reading.keys import is_factor
+from decentral.report.reading.runs import Run, maximized, networks_of
 from decentral.report.reading.targets import relation
 
 if TYPE_CHECKING:
@@ -21,6 +23,7 @@ METRIC_WORDS = {
     "loss": "training loss",
     "error_rate": "training error",
     "total_error": "accumulated compression error",
+    "compression_error": "compression error",
     "energy": "energy of the sent entries",
 }
 OF_AGENTS = {"_agents": "mean {} of the agents", "_worst": "{} of the worst agent"}
@@ -37,6 +40,36 @@ HOW_COUNTED["bytes_per_arc"] = HOW_COUNTED["bytes_per_agent"]
 def how_counted(costs: Iterable[str]) -> list[str]:
     """Return a sentence for each way in which these costs count traffic."""
     return list(dict.fromkeys(HOW_COUNTED[cost] for cost in costs if cost in HOW_COUNTED))
+
+
+def how_timed(runs: Iterable[Run], costs: Collection[str] = ("modelled",)) -> list[str]:
+    """Return a sentence with the prices of a time in arbitrary units, if it is among the costs. A network has a note instead."""
+    runs = [run for run in runs if run.rows]
+    prices = [run.run_record.cost for run in runs]
+    if "modelled" not in costs or any(networks_of(runs)) or any(None in (cost.t_g, cost.t_c) for cost in prices):
+        return []
+    parts = [
+        f"{range_in_words(cost.t_g for cost in prices)} for each sample gradient",
+        f"{range_in_words(cost.t_c for cost in prices)} for each vector that an agent exchanges with its neighbors",
+    ]
+    if any(cost.t_server for cost in prices):
+        parts.append(
+            f"{range_in_words(cost.t_server for cost in prices)} for each exchange of a cohort with the server"
+        )
+    sentences = [f"Time is modelled in arbitrary units: {', '.join(parts[:-1])} and {parts[-1]}."]
+    if any(cost.per_agent for cost in prices):
+        sentences.append("Each agent computes at its own speed.")
+    if any(run.run_record.retransmits for run in runs):
+        sentences.append("Waits for retransmissions count too.")
+    return sentences
+
+
+def key_in_words(key: str) -> str:
+    """Return the name of a key on an axis or in a caption, such as "local steps" or "step size factor"."""
+    table, *names = key.removesuffix(".name").replace(".params.", ".").replace("_", " ").split(".")
+    if is_factor(key):
+        return f"{names[-1]} factor"
+    return " ".join(names or [table])
 
 
 def metric_in_words(metric: str) -> str:

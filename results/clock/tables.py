@@ -7,7 +7,8 @@ import tempfile
 from dataclasses import dataclass
 from functools import cache
 
-from decentral.report.drawing.figures import PAGE, blank, legend, styled
+from decentral.report.drawing.figures import PAGE, blank, styled
+from decentral.report.drawing.legends import legend
 from decentral.report.reading.modelled_time import Network, timed
 from decentral.report.reading.runs import Run
 from results.build import markdown, save

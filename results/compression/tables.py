@@ -7,7 +7,8 @@ from functools import cache
 import numpy as np
 
 from decentral.report import Run
-from decentral.report.drawing.figures import COLORS, MARKERS, PAGE, blank, legend, styled
+from decentral.report.drawing.figures import COLORS, MARKERS, PAGE, blank, styled
+from decentral.report.drawing.legends import legend
 from decentral.report.reading.modelled_time import Network, timed
 from results.build import by, by_method, cost, costs, markdown, median, runs, save
 

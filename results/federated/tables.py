@@ -9,7 +9,8 @@ import numpy as np
 
 from decentral.compressors.base import bits_for
 from decentral.neighborhood.traffic import HEADER
-from decentral.report.drawing.figures import COLORS, PAGE, blank, legend, styled
+from decentral.report.drawing.figures import COLORS, PAGE, blank, styled
+from decentral.report.drawing.legends import legend
 from decentral.report.reading.runs import Run
 from results.build import band, by, cost, costs, markdown, median, median_curve, runs, save
 

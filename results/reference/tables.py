@@ -7,7 +7,8 @@ from typing import Any
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
 from decentral.report import Run, groups, read_runs, table
-from decentral.report.drawing.figures import AXES, METRICS, PAGE, STYLE, blank, legend, looks_of, styled
+from decentral.report.drawing.figures import AXES, METRICS, PAGE, STYLE, blank, looks_of, styled
+from decentral.report.drawing.legends import legend
 from decentral.report.escaping import for_matplotlib, wrapped
 from decentral.report.reading.runs import progress_of
 from decentral.report.tables.compare import number

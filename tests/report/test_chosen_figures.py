@@ -119,9 +119,10 @@ def test_two_reports_fit_into_a_paper_and_have_its_words(command, study):
         options = ["--figure", "gap:bits", "--width", "column", "--out", out]
         assert command("report", study[0].folder.parent, *options).status == 0
         figure, table = Path(out, "gap-bits.tex").read_text(), Path(out, "table.tex").read_text()
-        names += re.findall(r"\\(?:label|includegraphics)\{(.*?)\}", figure + table)
-        assert Path(out, f"{names[-3]}.pdf").read_bytes() == Path(out, "gap-bits.pdf").read_bytes()
-    assert len(set(names)) == 6
+        names += re.findall(r"\\label\{(.*?)\}", figure + table)
+        assert r"\CurrentFilePath/" in figure and r"\includegraphics{\folder gap-bits}" in figure
+        assert [path.name for path in Path(out).glob("*.pdf")] == ["gap-bits.pdf"]
+    assert len(set(names)) == 4
     assert r"\caption{Optimality gap against bits sent per agent with headers. Lines are medians of 4 seeds" in figure
     assert r"\caption{Optimality gap after 2 epochs.}" in table and "quartiles in parentheses" in table
 

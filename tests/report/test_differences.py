@@ -110,7 +110,7 @@ def test_every_format_has_the_values(ran, command, how):
     runs = [ran("lead", momentum=0.5), ran("cedas")]
     compare = ("compare", runs[1].folder, runs[0].folder, *how)  # Within a folder, the second of their start decides.
     assert re.search(r"settings that differ.*momentum.*LEAD\* +0\.5 +given", command(*compare).out, re.S)
-    assert re.search(r"LEAD\S* & 0\.5 & given", command(*compare, "--latex").out)
+    assert re.search(r"LEAD\S* & 0\.5 & fixed", command(*compare, "--latex").out)
     assert "<th>LEAD*</th><td>0.5</td><td>given</td>" in page_of(compared(runs, TO), [])
     assert json.loads(command(*compare, "--json").out)["uneven"] == ["momentum: 0 for CEDAS; 0.5 for LEAD"]
     assert "LEAD* (momentum: 0.5; step sizes: given)" in command(*compare, "--csv").err

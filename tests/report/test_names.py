@@ -96,7 +96,7 @@ def test_runs_that_stopped_at_their_own_target_are_not_ranked():
 def test_the_notes_of_draw_have_the_settings_that_differ():
     runs = [run("ring:4", "lead", 0.3, algorithm={"momentum": 0.3, "mixing_step": 1}), run("ring:4")]
     figure, axes = plt.subplots()
-    assert any(note.startswith("LEAD") and "momentum: 0.3" in note for note in draw("rounds", runs, axes))
+    assert any(note.startswith("Momentum: ") and "0.3 for LEAD" in note for note in draw("rounds", runs, axes))
     plt.close(figure)
 
 

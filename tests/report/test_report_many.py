@@ -377,7 +377,7 @@ def test_the_axis_names_the_key_that_varies() -> None:
     ]
     assert (
         cost_plots.figure(rows, looks_of([row.group for row in rows]), {"gap": 1e-3}).axes[1].get_xlabel()
-        == "compressor: bits"
+        == "compressor bits"
     )
 
 

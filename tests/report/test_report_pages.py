@@ -13,7 +13,7 @@ from matplotlib.image import imread
 from decentral.errors import ConfigError
 from decentral.report import Group, Run, groups, read_runs, report, table
 from decentral.report.drawing import figures, plots, setting_plots
-from decentral.report.html import _times, page_of
+from decentral.report.html import page_of
 from decentral.report.tables.comparison import compared
 
 NAMES = [
@@ -210,7 +210,7 @@ def test_the_page_names_the_time_of_the_server(write_run, tmp_path):
     write_run(tmp_path / "run", rounds=20)
     (run,) = read_runs(tmp_path)
     run.record["cost"] |= {"t_g": 0.1, "t_c": 1.0, "t_server": 0.5}
-    assert _times([run]).endswith("+ cohorts · t_server with t_g = 0.1, t_c = 1 and t_server = 0.5")
+    assert "its neighbors and 0.5 for each exchange of a cohort with the server." in page_of(compared(run), [])
 
 
 def test_error_rates_have_a_linear_axis_from_zero(write_run, tmp_path):

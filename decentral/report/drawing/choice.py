@@ -8,11 +8,13 @@ from dataclasses import dataclass, replace
 
 from decentral.errors import ConfigError, unknown
 from decentral.report.escaping import check_labels
+from decentral.report.note import Kind
 from decentral.report.reading.budget import END, FAILED, Budget
 from decentral.report.reading.groups import Group
 from decentral.report.reading.runs import COST_WORDS, Networks, Run, cost_named
 from decentral.report.reading.targets import check_recorded, finite, shared_target, with_accuracy
 from decentral.report.tables.comparison import Comparison, compared
+from decentral.report.tables.notes import differences_in_words
 from decentral.report.tables.rows import Row, without_costs
 from decentral.report.tables.verdict import ranked_costs
 
@@ -126,4 +128,5 @@ def _head(run: Run, rows: int) -> Run:
 
 def caption_notes(comparison: Comparison) -> list[str]:
     """Return the notes of a comparison as sentences for the readers of a figure."""
-    return [note.in_paper for note in comparison.notes if note.for_paper]
+    notes = [note for note in comparison.notes if note.for_paper and note.kind is not Kind.SETTING]
+    return [note.in_paper for note in notes] + differences_in_words([row.group for row in comparison.rows])

@@ -18,19 +18,20 @@ from decentral.report.drawing.figures import (
     Panel,
     blank,
     cost_label,
-    legend,
-    legend_rows,
     looks_of,
     metric_label,
     not_shown,
     styled,
     words_above,
 )
+from decentral.report.drawing.legends import legend, legend_rows
 from decentral.report.escaping import for_matplotlib
 from decentral.report.reading.groups import SETTING, Group, gap_in_words, medians, settings_text, value_in_words
 from decentral.report.reading.runs import BITS
 from decentral.report.reading.targets import relation
 from decentral.report.tables.rows import Row
+from decentral.report.tables.verdict import main_cost
+from decentral.report.wording import key_in_words
 from decentral.storage.run_record import GraphFacts, RunRecord
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ def _is_bound(row: Row, cost: str) -> bool:
 
 
 def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Draw the bytes and rounds to reach the target against one setting, with the methods side by side.
+    """Draw the `main_cost` and the rounds to reach the target against one setting, with the methods side by side.
 
     Graphs are ordered by their spectral gap. Other settings of graph, problem and data get separate panels.
 
@@ -112,7 +113,7 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
         The figure, or None if no row reached the target, only the method varies, or the setting has more than `MOST` values.
     """
     subject = _x_component(rows)
-    if subject is None or any(all(row.median(cost) is None for row in rows) for cost in (rows[0].traffic, "rounds")):
+    if subject is None or any(all(row.median(cost) is None for row in rows) for cost in (main_cost(rows), "rounds")):
         return None
     rows = _in_legend_order(rows, looks)
     sets, together = _arranged(rows, subject)
@@ -138,7 +139,7 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
         else:
             panels = drawn.subplots(2, len(shown), squeeze=False, width_ratios=counts).T
         for (upper, lower), title in zip(panels, shown, strict=True):
-            for panel, cost in ((upper, rows[0].traffic), (lower, "rounds")):
+            for panel, cost in ((upper, main_cost(rows)), (lower, "rounds")):
                 set_cost_axis(panel, rows, cost)
                 _draw(panel, sets[title], looks, cost)
                 _label_x_axis(panel, sets[title], subject, room)
@@ -188,7 +189,7 @@ def exponent(gaps: Sequence[float], rounds: Sequence[float]) -> float | None:
 
 
 def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Draw the bytes and rounds to reach the target against the spectral gap of many graphs, with fitted exponents.
+    """Draw the `main_cost` and the rounds to reach the target against the spectral gap of many graphs, with fitted exponents.
 
     The result is None unless there are more than `MOST` different gaps and some row reached the target.
     """
@@ -199,7 +200,7 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
     with styled():
         drawn = blank(PAGE, 3.9 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
-        for panel, cost in zip(panels, (rows[0].traffic, "rounds"), strict=True):
+        for panel, cost in zip(panels, (main_cost(rows), "rounds"), strict=True):
             handles = _draw_over_gap(panel, rows, looks, cost)
         drawn.suptitle(f"{aim(rows, to)}, on {graphs} graphs", fontsize=7)
         legend(drawn, handles, PAGE, handlelength=1.0)
@@ -238,7 +239,7 @@ def _name_some_graphs(panel: Axes, names: Mapping[float, str]) -> None:
 
 
 def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Draw the bytes and rounds to reach the target against the spectral gap of a few graphs, which are named above the axes.
+    """Draw the `main_cost` and the rounds to reach the target against the spectral gap of a few graphs, which are named above the axes.
 
     Other settings get separate panels. The result is None unless there are at most three of them, each with 3 to `NAMED` graphs.
     Of more than `NESTED` methods, some would hide others, so these stand side by side as in `figure`.
@@ -257,7 +258,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
         drawn = blank(width, 4.6 + 0.155 * legend_rows(looks, width))
         panels = drawn.subplots(2, len(sets), squeeze=False, sharex="col", sharey="row")
         for (upper, lower), (title, places) in zip(panels.T, sets.items(), strict=True):
-            for panel, cost in ((upper, rows[0].traffic), (lower, "rounds")):
+            for panel, cost in ((upper, main_cost(rows)), (lower, "rounds")):
                 set_cost_axis(panel, rows, cost)
                 _draw_along_gap(panel, places, looks, cost)
                 panel.set_xlabel(_gap_label(rows))
@@ -461,7 +462,7 @@ def _component(key: str) -> str:
 
 
 def _x_component(rows: Sequence[Row]) -> str | None:
-    """Choose the component on the x-axis among those that vary in most rows: the graph, else its size, else the first other.
+    """Choose the component on the x-axis among those that vary in most rows: the graph, factors, its size, or the first other.
 
     If some runs were tuned, the settings of the methods are not considered.
     """
@@ -471,7 +472,9 @@ def _x_component(rows: Sequence[Row]) -> str | None:
         settings = row.group.place if tuned else row.group.place | row.group.own
         found.update({_component(key): 1 for key, value in settings.items() if value is not None})
     most = [thing for thing, count in found.items() if count > len(rows) / 2]
-    return min(most, key=lambda thing: (thing != "graph", thing != "graph.agents"), default=None)
+    return min(
+        most, key=lambda thing: (thing != "graph", thing != "algorithm.factors", thing != "graph.agents"), default=None
+    )
 
 
 def _of_graph(rows: Iterable[Row], name: str) -> float | None:
@@ -513,7 +516,9 @@ def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str) -> None:
     elif cost in BITS:
         texts = [*map(ticker.EngFormatter("bit"), ticks)]
     label = cost_label(cost, (row.group for row in rows))
-    panel.set(yscale="log", ylabel=label.replace("agent with", "agent\nwith"))  # Bits have a long name.
+    panel.set(
+        yscale="log", ylabel=label.replace("agent with", "agent\nwith").replace(" (", "\n(")
+    )  # Bits and times have long names.
     panel.yaxis.set_minor_locator(ticker.NullLocator())
     panel.set_yticks(ticks, texts)
     panel.set_ylim(10**low, 10**high)
@@ -568,9 +573,15 @@ def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> Non
             range(len(names)), [": ".join(name) for name in names], rotation=45, ha="right", rotation_mode="anchor"
         )
     panel.set_xlim(-0.5, len(names) - 0.5)
-    group = next(row.group for here in places.values() for row in here.values())
-    keys = [key.removesuffix(".name") for key in group.place | group.own if _component(key) == subject]
-    words = (keys[0] if len(keys) == 1 else subject).replace(".params.", ".").split(".")  # e.g. "compressor: bits"
-    panel.set_xlabel(
-        "graph, and its\nspectral gap" if subject == "graph" else for_matplotlib(": ".join(words[1:] or words))
-    )
+    rows = [row for here in places.values() for row in here.values()]
+    panel.set_xlabel("graph, and its\nspectral gap" if subject == "graph" else for_matplotlib(_in_words(rows, subject)))
+
+
+def varied_in_words(rows: Sequence[Row]) -> str:
+    """Return what `figure` has on its x-axis, such as "local steps"."""
+    return _in_words(rows, _x_component(rows) or "setting")
+
+
+def _in_words(rows: Sequence[Row], subject: str) -> str:
+    keys = [key for key in rows[0].group.place | rows[0].group.own if _component(key) == subject]
+    return key_in_words(keys[0] if len(keys) == 1 and subject != "graph" else subject)

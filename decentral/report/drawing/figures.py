@@ -6,15 +6,14 @@ Nothing here touches matplotlib's global state: figures are made as objects and 
 from __future__ import annotations
 
 import io
-import math
 import re
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from decentral.errors import listed, need
 from decentral.report.drawing.palette import PALETTE, hues_of
-from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
+from decentral.report.escaping import for_matplotlib, wrapped
 from decentral.report.note import Note
 from decentral.report.reading.groups import Group, method_titles
 from decentral.report.reading.modelled_time import in_words
@@ -63,6 +62,7 @@ METRICS = {
     "loss_agents": "loss of own models, mean of agents",
     "loss_worst": "loss of own models, worst agent",
     "total_error": r"total error $\sum_k\Vert e_k\Vert^2$",
+    "compression_error": "compression error",
     "energy": "energy of the sent entries",
     "test_loss": "test loss",
     "test_error": "test error",
@@ -190,38 +190,9 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
     return looks
 
 
-def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) -> None:
-    """A legend below the figure, with each label of the handles once."""
-    named = {_wrapped(handle.get_label(), width): handle for handle in handles}
-    columns = _legend_columns(named, width)
-    box = figure.legend(
-        named.values(), [""] * len(named), loc="outside lower center", ncols=columns, columnspacing=1.0, **look
-    )
-    for text, name in zip(box.get_texts(), named, strict=True):  # matplotlib < 3.10 drops labels that start with "_"
-        text.set_text(name)
-
-
 def not_shown(names: Iterable[str]) -> str:
     """Return a sentence for the end of a caption that names what a figure leaves out, or ""."""
     distinct = list(dict.fromkeys(names))
     if not distinct:
         return ""
     return f" Not shown: {listed(distinct, LEFT_OUT, '; ')}."
-
-
-def legend_rows(looks: Mapping[str, dict[str, Any]], width: float) -> int:
-    names = {_wrapped(look["label"], width) for look in looks.values()}
-    return math.ceil(sum(1 + name.count("\n") for name in names) / _legend_columns(names, width))
-
-
-def _wrapped(name: str, width: float) -> str:
-    """A label in lines that fit into a legend of this width in inches."""
-    letters = int((width - 0.48) / 0.052)
-    return for_matplotlib(wrapped(from_matplotlib(name), letters, break_long_words=False, break_on_hyphens=False))
-
-
-def _legend_columns(names: Collection[str], width: float) -> int:
-    """Columns of a legend that fit into a width in inches: a handle, gaps and 0.062 inches per letter."""
-    column = 0.48 + 0.062 * max(len(as_typeset(from_matplotlib(name))) for name in names)
-    rows = math.ceil(len(names) / max(1, int(width / column)))
-    return math.ceil(len(names) / rows)

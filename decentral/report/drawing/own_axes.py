@@ -11,6 +11,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report.drawing import cost_plots, plots, setting_plots, size_plots
 from decentral.report.drawing.choice import AUTOMATIC, Scales, caption_notes, compared_for_figures, shown_rows
 from decentral.report.drawing.figures import Panel, words_above
+from decentral.report.drawing.legends import Legend
 from decentral.report.reading.runs import (
     COST_WORDS,
     COSTS,
@@ -25,6 +26,7 @@ from decentral.report.reading.targets import chosen, target_text, unknown_cost_n
 from decentral.report.reading.tuned import how_tuned
 from decentral.report.tables.comparison import priced
 from decentral.report.tables.rows import Row
+from decentral.report.tables.verdict import main_cost
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -41,7 +43,7 @@ def draw(
     ax: Axes | Sequence[Axes],
     *,
     to: Mapping[str, float] | None = None,
-    cost: str = "bytes_per_agent",
+    cost: str = "",
     legend: bool = True,
     metric: str | None = None,
     at: str | None = None,
@@ -61,6 +63,7 @@ def draw(
         to: The target, whose first metric the curves show. By default it is that of the runs.
             If that of the worst agent was rarely recorded, they show that of the mean model.
         cost: The cost on the y-axis of "agents", "gap" and "properties", such as "rounds" or "ideal_bits".
+            By default it is the time if that was described, or else the bytes.
         legend: Whether to add a legend to the last axes.
         metric: The recorded metric that the curves show.
         at: A budget in place of the target, such as "epochs=20". The curves end there.
@@ -84,7 +87,7 @@ def draw(
     figure, cost = cost_named(figure, networks_of(found)), cost_named(cost, networks_of(found))
     if figure not in FIGURES:
         raise ConfigError(unknown("figure", figure, FIGURES))
-    if cost not in COSTS:
+    if cost not in ("", *COSTS):
         raise ConfigError(unknown("cost", cost, COSTS))
     if figure in (*OF_COSTS, "graph", "split") and (at is not None or scales != AUTOMATIC):
         raise ConfigError(f'at, xscale and yscale are for curves such as "rounds", not for the figure "{figure}"')
@@ -98,7 +101,7 @@ def draw(
     elif figure in OF_COSTS:
         if not cost_plots.drawable(rows) and (reasons := unknown_cost_notes(found, comparison.to)):
             raise ConfigError(reasons[0].text)
-        panels = cost_panels(figure, cost_plots.drawable(rows), cost, comparison.to)
+        panels = cost_panels(figure, cost_plots.drawable(rows), cost or main_cost(rows), comparison.to)
         notes += _on_misses(rows)
     else:
         plots.require_rounds(found)
@@ -123,9 +126,7 @@ def draw(
             panel_axes.set_title(words_above(panel.title))
     if legend and handles:
         beside: dict[str, Any] = {"loc": "upper left", "bbox_to_anchor": (1, 1)} if len(handles) > INSIDE else {}
-        box = axes[-1].legend(handles.values(), [""] * len(handles), fontsize="small", **beside)
-        for text, name in zip(box.get_texts(), handles, strict=True):  # older matplotlib drops labels such as "_a"
-            text.set_text(name)
+        Legend.of(handles).draw(axes[-1], handles, fontsize="small", **beside)
     return notes
 
 

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, need, unknown
 from decentral.metrics.names import WORST
-from decentral.report.drawing import cost_plots, heat_maps, setting_plots, size_plots, training_plots
+from decentral.report.drawing import cost_plots, grid_maps, heat_maps, setting_plots, size_plots, training_plots
 from decentral.report.drawing.choice import AUTOMATIC, Plot, Scales, compared_for_figures, shown_rows
 from decentral.report.drawing.figures import (
     COLUMN,
@@ -26,8 +26,6 @@ from decentral.report.drawing.figures import (
     Picture,
     blank,
     cost_label,
-    legend,
-    legend_rows,
     looks_of,
     metric_label,
     not_shown,
@@ -35,6 +33,7 @@ from decentral.report.drawing.figures import (
     usual_costs,
     words_above,
 )
+from decentral.report.drawing.legends import legend, legend_rows
 from decentral.report.drawing.marked_points import arrival, is_scattered, recorded_points
 from decentral.report.folder import safe_name
 from decentral.report.note import Note
@@ -44,7 +43,8 @@ from decentral.report.reading.targets import finite, first_row, is_linear
 from decentral.report.reading.unrecorded import curve_notes
 from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.rows import Row, without_costs
-from decentral.report.wording import HOW_COUNTED, aim_in_words, how_counted, metric_as_subject
+from decentral.report.tables.verdict import main_cost, ranked_costs
+from decentral.report.wording import HOW_COUNTED, aim_in_words, how_counted, how_timed, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -90,6 +90,8 @@ def pictures(
         drawings += _cost_pictures(with_costs, looks_of(curves_of(without_costs(started))), comparison)
     if chosen:
         return drawings
+    if grid_maps.grids_of(comparison.rows):
+        drawings.insert(0, grid_maps.picture(comparison))
     if heat_maps.compares_graphs(rows):
         drawings.insert(0, heat_maps.picture(comparison))
     return drawings + setting_pictures(comparison.runs)
@@ -117,26 +119,33 @@ def curves_of(rows: Sequence[Row]) -> list[Group]:
     return [replace(row.group, label=row.label) for row in started]
 
 
-def _usual_plots(curves: Sequence[Group], metric: str, traffic: str) -> dict[str, Plot]:
-    """Return the main metric against each cost, and some others against the rounds, by the name of the figure."""
+def _usual_plots(curves: Sequence[Group], metric: str, costs: Sequence[str]) -> dict[str, Plot]:
+    """Return the main metric against these costs, and some others against the rounds, by the name of the figure."""
     runs = [run for group in curves for run in group.runs]
-    usual = {cost: Plot(metric, cost) for cost in usual_costs(traffic)}
+    usual = {cost: Plot(metric, cost) for cost in costs}
     usual |= {f"metric-{safe_name(own)}": Plot(own, "rounds") for run in runs for own in run.own_metrics}
-    if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
-        usual["consensus"] = Plot("consensus", "rounds")
+    for error in ("consensus", "compression_error"):
+        if any((run.trace.get(error, np.empty(0)) > 0).any() for run in runs):
+            usual[error] = Plot(error, "rounds")
     return usual
 
 
 def progress_pictures(
     comparison: Comparison, chosen: Sequence[Plot], scales: Scales, forecasts: bool, width: float | None = None
 ) -> list[Picture]:
-    """Draw the `chosen` figures of a metric against a cost, or else the usual ones. `width` is in inches."""
+    """Draw the `chosen` figures of a metric against a cost, or else the usual ones.
+
+    A `width` in inches is for a paper, which gets only the costs that have a verdict.
+    """
     curves = curves_of(shown_rows(comparison))
+    costs = usual_costs(comparison.traffic) if width is None else ranked_costs(comparison.rows)
     by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen}
     drawings = []
-    for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric, comparison.traffic)).items():
+    for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric, costs)).items():
         caption = _caption(curves, plot.metric, comparison.to, cost_in_words(plot.cost, networks_of(comparison.runs)))
-        caption = " ".join([caption, *how_counted([plot.cost])]) + _not_drawn(curves, plot.cost)
+        caption = " ".join([caption, *how_counted([plot.cost]), *how_timed(comparison.runs, [plot.cost])]) + _not_drawn(
+            curves, plot.cost
+        )
         if forecasts and _expects(curves, plot.cost, plot.metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
         figure = convergence(
@@ -246,7 +255,7 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], comparison
     """Draw the cost to reach the target against the settings that vary."""
     drawings = []
     target, cost, points = comparison.to, f"Cost {aim_in_words(comparison)}", cost_plots.caption(rows)
-    points += f" {HOW_COUNTED[comparison.traffic]}"
+    points = " ".join([points, *how_counted([main_cost(rows)]), *how_timed(comparison.runs, [main_cost(rows)])])
     if (drawn := size_plots.figure(rows, target)) is not None:
         drawings.append(Picture("agents", drawn, f"{cost} against the number of agents. {points}"))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:
@@ -255,9 +264,11 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], comparison
         drawings.append(Picture("gap", drawn, caption))
     elif (drawn := cost_plots.along_gap(rows, looks, target)) is not None:
         drawings.append(Picture("gap", drawn, f"{cost} against the spectral gap. {points}"))
-    elif (drawn := cost_plots.figure(rows, looks, target)) is not None:
+    elif not grid_maps.grids_of(rows) and (drawn := cost_plots.figure(rows, looks, target)) is not None:
         omitted = not_shown(cost_plots.panels_left_out(rows, looks))
-        drawings.append(Picture("properties", drawn, f"{cost}. {points}{omitted}"))
+        drawings.append(
+            Picture("properties", drawn, f"{cost}, by {cost_plots.varied_in_words(rows)}. {points}{omitted}")
+        )
     return drawings
 
 
@@ -304,6 +315,7 @@ def convergence(
         raise ConfigError(unknown("axis", axis, COST_WORDS))
     looks = looks_of(together)
     places, columns = _grid(_places(together, axis))
+    has_caption = width is not None  # It explains the stars, lines and bands.
     width = width or (COLUMN if len(places) == 1 else PAGE)
     if width < 1.5 * columns:  # three panels would leave a gap in two columns
         columns = 1 if len(places) == 3 else 2
@@ -336,7 +348,10 @@ def convergence(
         else:
             frame.supxlabel(cost_label(axis, itertools.chain(*places)), fontsize=STYLE["axes.labelsize"])
             frame.supylabel(metric_label(metric), fontsize=STYLE["axes.labelsize"])
-        legend(figure, handles, width, title=_of_seeds(together, metric))
+        if has_caption:
+            legend(figure, [handle for handle in handles if handle.get_label() != ARRIVED], width)
+        else:
+            legend(figure, handles, width, title=_of_seeds(together, metric))
     return figure
 
 
@@ -532,7 +547,10 @@ def _draw(
 
 def _falls_by_decades(metric: str) -> bool:
     """Whether a metric is a built-in error that only rounding takes to 0 or below."""
-    return metric.startswith(("grad_norm_sq", "gap", "consensus", "distance_sq", "total_error")) and metric in METRICS
+    return (
+        metric.startswith(("grad_norm_sq", "gap", "consensus", "distance_sq", "total_error", "compression_error"))
+        and metric in METRICS
+    )
 
 
 def _is_linear(metric: str, values: FloatArray) -> bool:

@@ -10,21 +10,12 @@ import numpy as np
 
 from decentral.errors import need
 from decentral.report.drawing import cost_plots
-from decentral.report.drawing.figures import (
-    DASHES,
-    LINEWIDTH,
-    MARKERS,
-    PAGE,
-    blank,
-    legend,
-    legend_rows,
-    looks_of,
-    styled,
-    words_above,
-)
+from decentral.report.drawing.figures import DASHES, LINEWIDTH, MARKERS, PAGE, blank, looks_of, styled, words_above
+from decentral.report.drawing.legends import legend, legend_rows
 from decentral.report.escaping import for_matplotlib
 from decentral.report.reading.groups import SETTING, settings_text
 from decentral.report.tables.rows import Row
+from decentral.report.tables.verdict import main_cost
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -144,11 +135,11 @@ def _legend_looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
 
 
 def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
-    """Bytes and rounds against the number of agents.
+    """The `main_cost` and the rounds against the number of agents.
 
     It is None if the size does not vary, no run reached the target, or there are too many families to tell apart.
     """
-    lines, costs = lines_of(rows), (rows[0].traffic, "rounds")
+    lines, costs = lines_of(rows), (main_cost(rows), "rounds")
     if any(all(row.median(cost) is None for line in lines for row in line.rows) for cost in costs):
         return None
     families = list(dict.fromkeys(line.family for line in lines))
@@ -167,7 +158,7 @@ def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
 
 
 def _by_family(lines: Sequence[Line], families: Sequence[str], title: str) -> Figure:
-    """Bytes and rounds against the number of agents, with a column of panels for each family of graphs."""
+    """The `main_cost` and the rounds against the number of agents, with a column of panels for each family of graphs."""
     methods = [replace(line, family="") for line in lines]
     looks = _looks(methods)
     with styled():
@@ -175,7 +166,7 @@ def _by_family(lines: Sequence[Line], families: Sequence[str], title: str) -> Fi
         panels = drawn.subplots(2, len(families), sharex="col", sharey="row")
         for (upper, lower), family in zip(panels.T, families, strict=True):
             shown = [method for method, line in zip(methods, lines, strict=True) if line.family == family]
-            for panel, cost in ((upper, lines[0].rows[0].traffic), (lower, "rounds")):
+            for panel, cost in ((upper, main_cost([row for line in lines for row in line.rows])), (lower, "rounds")):
                 draw(panel, shown, cost, methods)
                 panel.label_outer()
             upper.set_title(words_above(family or "default", PAGE / len(families)))

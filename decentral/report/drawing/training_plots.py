@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from decentral.report.drawing.figures import PAGE, Picture, blank, legend, looks_of, styled
+from decentral.report.drawing.figures import PAGE, Picture, blank, looks_of, styled
+from decentral.report.drawing.legends import legend
 from decentral.report.reading.groups import Group
 from decentral.storage.records import TRAINING, read_rows
 

@@ -15,7 +15,7 @@ import numpy as np
 
 from decentral.experiment import marks
 from decentral.report.reading.budget import cost_along
-from decentral.report.reading.keys import varying
+from decentral.report.reading.keys import is_factor, varying
 from decentral.report.reading.naming import fold_tuned_values, name_graphs
 from decentral.report.reading.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs, flat
 
@@ -448,7 +448,9 @@ def gap_in_words(together: Iterable[Group]) -> str:
 
 
 def in_words(key: str, value: object) -> str:
-    """Format a setting: the name of a graph or component alone, and any other value as in "bits=8"."""
+    """Format a setting: the name of a graph or component alone, a factor as in "step_size×2", and others as in "bits=8"."""
     last = key.rpartition(".")[2]
     text = value_in_words(value)
+    if is_factor(key):
+        return f"{last}×{text}"
     return text if last in ("name", "topology") else f"{last}={text}"

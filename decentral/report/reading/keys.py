@@ -28,6 +28,11 @@ def _defaults() -> dict[str, Any]:
     return {key: value for key, value in values.items() if value not in ("", []) and not key.startswith(alternatives)}
 
 
+def is_factor(key: str) -> bool:
+    """Whether a key multiplies an automatic value, as algorithm.factors.step_size does."""
+    return key.startswith("algorithm.factors.")
+
+
 def _only_shapes_the_files(key: str) -> bool:
     """Whether a key decides what a run writes, but not what it computes. A graph's label also names its rows."""
     return key == "record.metrics" or (ROLES.of(key) is Role.OUTPUT and key != "graph.label")
@@ -46,7 +51,8 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
         return {"seed": [None] * len(runs)}
     found = {"seed": [setting.get("seed") for setting in settings]}
     for key in dict.fromkeys(key for setting in settings for key in setting):
-        values = [setting.get(key, _defaults().get(key)) for setting in settings]
+        default = 1.0 if is_factor(key) else _defaults().get(key)
+        values = [setting.get(key, default) for setting in settings]
         if _only_shapes_the_files(key) or all(value == values[0] for value in values):
             continue
         among: dict[Any, set[str]] = {}

@@ -18,8 +18,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from decentral import estimators
-from decentral.algorithms.abilities import warn_unused_weights
+from decentral import algorithms, estimators
+from decentral.algorithms import abilities
 from decentral.algorithms.base import UNRELAXED
 from decentral.errors import ConfigError, listed, nearest, unknown
 from decentral.experiment import marks, shell
@@ -143,14 +143,20 @@ class Run:
             return Path(re.sub(r"^file:|\.(gz|bz2|xz|zip)$", "", topology)).stem
         return re.sub(r",seed=\d+", "", self.run_record.graph.name)
 
+    @property
+    def family(self) -> str:
+        """The name of the built-in method that ran, or from which the user's class derives. Otherwise it is ""."""
+        name = next(iter(self.run_record.lineage or [self.settings.get("algorithm.name", self.run_record.algorithm)]))
+        return name if name in algorithms.NAMES else ""
+
     @cached_property
     def built_in_method(self) -> Any:
-        """The built-in method with the recorded parameters, or None. It supplies what older releases did not record."""
+        """The method of the `family` with the recorded parameters, or None. It supplies what run.json does not record."""
         try:
             table = tomllib.loads(self.config).get("algorithm", {})
         except (ValueError, RecursionError):
             table = {}
-        return marks.rebuilt(table | self.run_record.parameters)
+        return marks.rebuilt(table | self.run_record.parameters | {"name": self.family})
 
     @cached_property
     def described(self) -> dict[str, str]:
@@ -192,12 +198,14 @@ class Run:
         return getattr(self.built_in_method, "common", False) and not getattr(self.built_in_method, "gossip", False)
 
     @property
-    def ignores_weights(self) -> bool:
-        """Whether the configuration chose mixing weights that a built-in method does not use."""
-        weights = self.run_record.graph.weights
-        if self.built_in_method is None or weights is None or getattr(self.built_in_method, "gossip", False):
-            return False
-        return bool(warn_unused_weights(self.built_in_method, weights))
+    def uses_weights(self) -> bool:
+        """Whether the method mixes with the weights of the graph. That is assumed of one that is entirely the user's."""
+        method = self.built_in_method
+        if getattr(method, "gossip", False):
+            return True
+        if self.run_record.uses_weights is not None:
+            return self.run_record.uses_weights
+        return method is None or abilities.uses_weights(method)
 
     @property
     def searched(self) -> set[str]:
@@ -223,13 +231,29 @@ class Run:
 
     @property
     def began_again(self) -> bool:
-        """Whether the run restarted with other step sizes. Its trace is that of the last start."""
+        """Whether the run restarted with other values. Its trace is that of the last start."""
         return self.run_record.began_again
+
+    @property
+    def restart(self) -> str:
+        """A text such as "restarted with edge_update=plain", or "" if the run has not restarted."""
+        if not self.began_again:
+            return ""
+        first = self.run_record.attempts[0].parameters if self.run_record.attempts else {}
+        changed = {key: value for key, value in self.run_record.parameters.items() if first.get(key, value) != value}
+        if changed and all(isinstance(value, str) for value in changed.values()):
+            return "restarted with " + ", ".join(f"{key}={value}" for key, value in changed.items())
+        return "restarted with other step sizes"
+
+    @property
+    def is_unstable(self) -> bool:
+        """Whether the run diverged or oscillated with its first values."""
+        return self.status == "diverged" or self.began_again or self.run_record.cause == Cause.OSCILLATION
 
     @property
     def is_isolated(self) -> bool:
         """Whether it is the baseline without communication."""
-        return self.run_record.algorithm == "no-communication"
+        return self.built_in_method is not None and abilities.is_isolated(self.built_in_method)
 
     @property
     def search_failed(self) -> bool:

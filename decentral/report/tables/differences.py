@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import combinations
 
 from decentral.algorithms.choice import Source
 from decentral.report.reading.groups import Group, in_words, listed, range_in_words
-from decentral.report.reading.keys import ROLES
+from decentral.report.reading.keys import ROLES, is_factor
 from decentral.report.reading.runs import COMPRESSOR, SIZES, Run, flat
 from decentral.report.reading.tuned import how_tuned
 from decentral.report.tables.rows import Row
@@ -45,8 +46,10 @@ PLAIN_VALUES = {
 """The keys that only some methods have, with the value at which they do nothing."""
 FREEDOMS = {"over-relaxation": "over-relaxation", "a longer dual step": "long dual step"}
 """The entries of `Run.freedoms` that no single key shows, with their names in the table."""
-NOT_COMPARED = ("algorithm.name", "algorithm.label", "algorithm.file", "algorithm.form", "published", *SIZES)
-"""The names, the marks or the column of the compressor show these."""
+NOT_COMPARED = ("algorithm.name", "algorithm.label", "algorithm.file", *SIZES)
+"""The names or the column of the compressor show these."""
+IN_MARKS = ("algorithm.form", "published")
+"""The marks of built-in methods show these. A user's method has no mark."""
 
 
 @dataclass(frozen=True)
@@ -62,13 +65,17 @@ class Differences:
     lines: dict[str, tuple[str, ...]]
 
 
-def differences(together: Sequence[Group]) -> Differences:
-    """Return the table of the settings in which these rows differ, and of who chose their step sizes."""
-    values = differing_values(together)
+def differences(together: Sequence[Group], for_paper: bool = False) -> Differences:
+    """Return the table of the settings in which these rows differ, and of who chose their step sizes.
+
+    For a paper, all ways of choosing a step size automatically count as one.
+    """
+    chooser = chosen_in_plain_words if for_paper else chosen_by
+    values = differing_values(together, chooser)
     if not values:
         return Differences((), {})
     started = list(next(iter(values.values())))
-    values[CHOSEN_BY] = {group: range_in_words(map(chosen_by, _started(group))) for group in started}
+    values[CHOSEN_BY] = {group: range_in_words(map(chooser, _started(group))) for group in started}
     columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values}
     if other_keys := [key for key in values if key not in COLUMNS]:
         columns["other"] = {group: _other_settings(values, other_keys, group) for group in started}
@@ -84,41 +91,102 @@ def differences(together: Sequence[Group]) -> Differences:
     return Differences(tuple(columns), lines)
 
 
-def differing_values(together: Sequence[Group]) -> dict[str, dict[Group, str]]:
-    """Return the value in each row, for each key that differs between the rows and that their names do not show."""
-    settings = {group: [_used_settings(run) for run in _started(group)] for group in together if _started(group)}
-    keys = dict.fromkeys(key for of_runs in settings.values() for of_run in of_runs for key in of_run)
-    given = {key for group in settings for run in _started(group) for key in _given_keys(run)}
-    found = {}
-    for key in keys:
-        texts = {
-            group: range_in_words(one.get(key) for one in of_runs) or ABSENT for group, of_runs in settings.items()
-        }
-        distinct = set(texts.values())
-        if key.startswith(("algorithm.", "problem.")) and key not in COLUMNS and key not in given:
-            distinct.discard(ABSENT)  # Another method or problem has other keys.
-        if len(distinct) > 1 and not _is_in_names(key, list(settings)):
-            found[key] = texts
-    return found
-
-
 def chosen_by(run: Run) -> str:
-    """Return who chose the step sizes: "tuned", a `Source`, "auto" if an old run does not say, or "given, " and a source."""
+    """Return who chose the step sizes: "tuned", a `Source`, "auto" if the run does not say, or "given, " and a source."""
     if run.is_tuned or how_tuned(run).goal:  # In a tuned study, automatic values have competed with the trials.
         return TUNED
     sources = {}
+    has_factors = any(map(is_factor, run.settings))  # A scaled value has lost its source.
     for key, value in run.settings.items():
         if STEP.fullmatch(key) and key != "algorithm.relaxation":
             sources[key] = str(Source.GIVEN)
             if value == "auto":
                 sources[key] = "auto"
-            if recorded := run.run_record.sources.get(key.removeprefix("algorithm.")):
+            if not has_factors and (recorded := run.run_record.sources.get(key.removeprefix("algorithm."))):
                 sources[key] = recorded[0]
     main = sources.get("algorithm.step_size", ABSENT)
     if main not in (Source.GIVEN, ABSENT):
         sources = {key: source for key, source in sources.items() if source in (main, Source.GIVEN)}
     ways = sorted(set(sources.values()) - {Source.DEFAULT}, key=lambda way: (way != Source.GIVEN, way))
     return ", ".join(ways) or main
+
+
+def chosen_in_plain_words(run: Run) -> str:
+    """Return `chosen_by` for the readers of a paper: "tuned", "fixed", "automatic" or "partly automatic"."""
+    ways = set(chosen_by(run).split(", "))
+    if ways in ({ABSENT}, {TUNED}):
+        return ways.pop()
+    if ways <= {Source.GIVEN, Source.DEFAULT, Source.PAPER}:
+        return "fixed"
+    return "partly automatic" if Source.GIVEN in ways else "automatic"
+
+
+def differing_values(
+    together: Sequence[Group], chooser: Callable[[Run], str] = chosen_by
+) -> dict[str, dict[Group, str]]:
+    """Return the value in each row, for each key that differs between the rows and that their names do not show."""
+    together = [group for group in together if _started(group)]
+    of_relatives = _differing_among_relatives(together)
+    settings = {
+        group: [
+            _compared_settings(run, of_relatives.get(group, set())) | {CHOSEN_BY: chooser(run)}
+            for run in _started(group)
+        ]
+        for group in together
+    }
+    keys = dict.fromkeys(key for of_runs in settings.values() for of_run in of_runs for key in of_run)
+    given = {key for group in together for run in _started(group) for key in _given_keys(run)}
+    found = {}
+    for key in keys:
+        texts = {group: _text(of_runs, key) for group, of_runs in settings.items()}
+        distinct = set(texts.values())
+        if (
+            key.startswith(("algorithm.", "problem."))
+            and key not in COLUMNS
+            and key not in given
+            and not is_factor(key)
+        ):
+            distinct.discard(ABSENT)  # Another method or problem has other keys.
+        is_needed = any(key in own for own in of_relatives.values())
+        if is_needed or (len(distinct) > 1 and not _is_in_names(key, together)):
+            found[key] = texts
+    return found
+
+
+def _text(of_runs: Sequence[Mapping[str, object]], key: str) -> str:
+    return range_in_words(settings.get(key) for settings in of_runs) or ABSENT
+
+
+def _differing_among_relatives(together: Sequence[Group]) -> dict[Group, set[str]]:
+    """Return the keys in which a user's subclass differs from its parent or its siblings, whoever has set them.
+
+    Rows are compared if they have the same varied settings. The table of tuned values has the step sizes of tuned rows.
+    """
+    families: dict[tuple[str, str], list[Group]] = {}
+    for group in together:
+        if group.middle.family:
+            families.setdefault((group.middle.family, group.where), []).append(group)
+    found: dict[Group, set[str]] = {}
+    for family in families.values():
+        if all(group.middle.origin for group in family):
+            continue
+        used = {group: [_used_settings(run) for run in _started(group)] for group in family}
+        for first, second in combinations(family, 2):
+            if first.method == second.method or not _are_counterparts(first, second):
+                continue
+            keys = {key for settings in used[first] + used[second] for key in settings}
+            keys = {key for key in keys if _text(used[first], key) != _text(used[second], key)}
+            if first.is_tuned or second.is_tuned:
+                keys = {key for key in keys if not STEP.fullmatch(key)}
+            for group in (first, second):
+                found.setdefault(group, set()).update(keys)
+    return found
+
+
+def _are_counterparts(first: Group, second: Group) -> bool:
+    """Whether two rows agree in the varied settings that both have."""
+    pairs = ((value, second.own[key]) for key, value in first.own.items())
+    return all(ours == theirs or None in (ours, theirs) for ours, theirs in pairs)
 
 
 def _given_keys(run: Run) -> set[str]:
@@ -132,15 +200,23 @@ def _started(group: Group) -> list[Run]:
     return [run for run in group.runs if run.settings and not run.refused]
 
 
+def _compared_settings(run: Run, needed: Collection[str]) -> dict[str, object]:
+    """Return `_used_settings` without automatic step sizes and what a mark shows, unless these keys are `needed`."""
+    settings = _used_settings(run)
+    hidden = {key for key in settings if STEP.fullmatch(key)} - _given_keys(run)
+    hidden.update(IN_MARKS if run.origin else ["published"])
+    return {key: value for key, value in settings.items() if key in needed or key not in hidden}
+
+
 def _used_settings(run: Run) -> dict[str, object]:
-    """Return the settings that decide a run's result, with the values that it took for "auto", but only given step sizes."""
+    """Return the settings that decide a run's result, with the values that it took for "auto"."""
     record = run.run_record
     settings: dict[str, object] = {"algorithm.estimator.name": "full", **PLAIN_VALUES}
     for key, value in run.settings.items():
         if key.startswith("algorithm.") or ROLES.of(key) in (Role.FROM_THE_START, Role.FROM_NOW_ON):
             settings[key] = value
     settings |= flat(record.parameters, "algorithm.")
-    for key in _unused_keys(run) - PLAIN_VALUES.keys():
+    for key in unused_keys(run) - PLAIN_VALUES.keys():
         del settings[key]
     if record.data.name and "data.name" in settings:
         settings["data.name"] = record.data.name  # After a fallback, this is not the configured one.
@@ -148,21 +224,19 @@ def _used_settings(run: Run) -> dict[str, object]:
         settings[key] = settings[key] or plain  # False and 0.0 are the same as 0.
     sizes = [in_words(key, settings[key]) for key in SIZES if settings.get(key)]
     settings[COMPRESSOR] = " ".join([str(settings.get(COMPRESSOR, "identity")), *sizes]).replace("identity", "none")
-    settings[CHOSEN_BY] = chosen_by(run)
     for freedom, name in FREEDOMS.items():
         if freedom in (run.freedoms or ()):
             settings[name] = True
-    chosen_steps = {key for key in settings if STEP.fullmatch(key)} - _given_keys(run)
-    return {key: value for key, value in settings.items() if key not in NOT_COMPARED and key not in chosen_steps}
+    return {key: value for key, value in settings.items() if key not in NOT_COMPARED}
 
 
-def _unused_keys(run: Run) -> set[str]:
+def unused_keys(run: Run) -> set[str]:
     """Return the parameters that the form of a run's method does not use. They have no recorded source."""
     record = run.run_record
     if not record.sources:
         return set()
     scalars = [key for key, value in record.parameters.items() if not isinstance(value, dict)]
-    return {f"algorithm.{key}" for key in scalars if key not in record.sources} - set(NOT_COMPARED)
+    return {f"algorithm.{key}" for key in scalars if key not in record.sources} - {*NOT_COMPARED, *IN_MARKS}
 
 
 def _is_in_names(key: str, together: Sequence[Group]) -> bool:
@@ -210,7 +284,7 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
             below = {key for key in run.settings if key.startswith(f"{chosen}.")}  # as of algorithm.compressor
             keys |= below or {chosen}
             values.setdefault(chosen, used.get(chosen))  # config.toml omits some keys that have their default
-        keys -= _unused_keys(run)
+        keys -= unused_keys(run)
         given, searched = [], []
         for key in filter(keys.__contains__, values):
             taken = [value for value in group.used(key) if isinstance(value, int | float)]
@@ -232,11 +306,16 @@ def uneven(together: Sequence[Group]) -> list[str]:
     """
     texts = []
     for key, by_group in differing_values(together).items():
-        methods_by_values: dict[str, list[str]] = {}
-        for method in dict.fromkeys(group.method for group in by_group):
-            values = sorted({value for group, value in by_group.items() if group.method == method})
-            methods_by_values.setdefault(" or ".join(values), []).append(method)
-        if len(methods_by_values) > 1:
-            parts = [f"{values} for {listed(methods)}" for values, methods in methods_by_values.items()]
+        parts = [f"{values} for {listed(methods)}" for values, methods in methods_by_values(by_group).items()]
+        if len(parts) > 1:
             texts.append(f"{COLUMNS.get(key, key)}: {'; '.join(parts)}")
     return texts
+
+
+def methods_by_values(by_group: Mapping[Group, str]) -> dict[str, list[str]]:
+    """Return the methods by the values that their rows have, such as "1 or 5"."""
+    found: dict[str, list[str]] = {}
+    for method in dict.fromkeys(group.method for group in by_group):
+        values = sorted({value for group, value in by_group.items() if group.method == method})
+        found.setdefault(" or ".join(values), []).append(method)
+    return found

@@ -14,9 +14,9 @@ from decentral.report.reading.groups import gap_in_words
 from decentral.report.tables.columns import Cell, Priority
 from decentral.report.tables.compare import TUNED_HEADINGS
 from decentral.report.tables.comparison import Column, Comparison, Kind
-from decentral.report.tables.differences import Differences, tuned_values
+from decentral.report.tables.differences import Differences, differences, tuned_values
 from decentral.report.tables.rows import Row
-from decentral.report.wording import how_counted, metric_in_words
+from decentral.report.wording import how_counted, how_timed, metric_in_words
 
 WIDTHS = {"column": 229.0, "page": 465.0}
 """Points that fit a column and a page of the usual two-column styles."""
@@ -99,7 +99,7 @@ def latex_table(
     lines += [r"\noindent\begin{minipage}{\linewidth}", STYLE]
     for part in _parts(sheet, limit):
         lines += [*_tabular(sheet, part), r"\par\smallskip"]
-    lines += _settings_table(comparison.differences, limit)
+    lines += _settings_table(differences([row.group for row in rows], for_paper=True), limit)
     lines.append(r"\raggedright")
     sentences = (*_reading_aid(comparison, sheet), *(note.in_paper for note in printed))
     lines += [for_latex(sentence) + r"\par" for sentence in sentences]
@@ -349,5 +349,5 @@ def _reading_aid(comparison: Comparison, sheet: Sheet) -> list[str]:
             parts.append("Best: the largest recorded value.")
         else:
             parts.append("Best: the smallest recorded error.")
-    parts += how_counted(sheet.keys)
+    parts += how_counted(sheet.keys) + how_timed(comparison.runs, sheet.keys)
     return [" ".join(parts)] if parts else []

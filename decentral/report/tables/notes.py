@@ -12,9 +12,20 @@ from decentral.report.reading.groups import NAMED_VARIANTS, Group, listed, quote
 from decentral.report.reading.runs import STUDY, Run, networks_of
 from decentral.report.reading.targets import direction_notes, resolution_notes
 from decentral.report.tables import coordinates
-from decentral.report.tables.differences import ABSENT, TUNED, chosen_by, differences
+from decentral.report.tables.differences import (
+    ABSENT,
+    COLUMNS,
+    STEP,
+    TUNED,
+    chosen_by,
+    chosen_in_plain_words,
+    differences,
+    differing_values,
+    methods_by_values,
+)
 from decentral.report.tables.recorded import recorded_notes
 from decentral.report.tables.rows import Row
+from decentral.report.wording import key_in_words
 
 UNTUNED = Note("", "Untuned step sizes can change the order: see decentral tune", kind=Kind.ADVICE, for_paper=False)
 
@@ -24,7 +35,7 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     together = [row.group for row in rows]
     runs = [run for group in together for run in group.runs]
     notes = [Note("", line.removesuffix("."), kind=Kind.MARK) for line in footnotes(together)]
-    notes += _networks([run for run in runs if run.rows])
+    notes += network_notes(runs)
     notes += _settings(together)
     if to:
         notes += coordinates.notes(together, list(to))
@@ -54,7 +65,7 @@ def footnotes(together: Sequence[Group]) -> list[str]:
 
 
 def _settings(together: Sequence[Group]) -> Iterator[Note]:
-    """Yield the lines of the table of `differences` as text, for captions and for JSON."""
+    """Yield the lines of the table of `differences` as text, for CSV and JSON."""
     table = differences(together)
     names_by_values: dict[str, list[str]] = {}
     for name, cells in table.lines.items():
@@ -64,8 +75,27 @@ def _settings(together: Sequence[Group]) -> Iterator[Note]:
         yield Note(", ".join(map(quoted, names)), f"({values})", kind=Kind.SETTING)
 
 
-def _networks(runs: Sequence[Run]) -> Iterator[Note]:
+def differences_in_words(together: Sequence[Group]) -> list[str]:
+    """Return a sentence for a caption, such as "Momentum: 0 for CEDAS; 0.5 for LEAD.", for each setting that differs.
+
+    The values of step sizes are left to the table.
+    """
+    sentences = []
+    for key, by_group in differing_values(together, chosen_in_plain_words).items():
+        if STEP.fullmatch(key):
+            continue
+        parts = [
+            f"{values} for {listed(methods)}"
+            for values, methods in methods_by_values(by_group).items()
+            if values != ABSENT
+        ]
+        sentences.append(f"{COLUMNS.get(key, key_in_words(key)).capitalize()}: {'; '.join(parts)}.")
+    return sentences
+
+
+def network_notes(runs: Sequence[Run]) -> Iterator[Note]:
     """Name the network of the modelled seconds, or warn that there are several."""
+    runs = [run for run in runs if run.rows]
     units = " and ".join(f"seconds on {network}" if network else "arbitrary units" for network in networks_of(runs))
     if len(networks_of(runs)) > 1:
         yield Note("", f"the modelled times are not comparable, as they are in {units}", hint="give one --network")

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from decentral import errors
 from decentral.metrics.names import WORST
 from decentral.report.note import Kind, Note
-from decentral.report.reading.groups import Group, listed, quoted
+from decentral.report.reading.groups import Group, listed, method_titles, quoted
 from decentral.report.reading.runs import Run
 from decentral.report.reading.targets import stays, why_not
 from decentral.report.tables.rows import Row
@@ -17,6 +17,7 @@ from decentral.storage.run_record import Cause
 
 NUMBER = re.compile(r"\d+(?:[.,]\d+)*(?:e[-+]?\d+)?")
 MOST_NAMES = 20
+MOST_SETTINGS = 2  # of one method that a note names
 FAR_BEHIND = 10.0
 """How many times above the mean model's target the worst agent must be for a note."""
 
@@ -90,7 +91,7 @@ def _events(run: Run, to: Mapping[str, float]) -> Iterator[Note]:
     """Say what happened in a run that its costs do not show."""
     record = run.run_record
     if run.began_again:
-        yield Note("", "restarted with other step sizes; costs count from the restart", kind=Kind.OUTCOME)
+        yield Note("", f"{run.restart}; costs count from the restart", kind=Kind.OUTCOME)
     if record.lost_agents:
         lost = errors.counted(len(record.lost_agents), "agent")
         yield Note("", f"lost {lost}, and continued towards the optimum of the remaining agents", kind=Kind.OUTCOME)
@@ -152,11 +153,23 @@ def _names(concerned: Sequence[Group], together: Sequence[Group]) -> str:
         labels_by_places.setdefault(places, []).append(label)
     parts = []
     for places, labels in labels_by_places.items():
-        part = _all_listed(labels)
+        part = _all_listed(_counted_by_method(labels, together))
         if places:
             part += f" on {_all_listed(places)}"
         parts.append(part)
     return "; ".join(parts)
+
+
+def _counted_by_method(labels: Sequence[str], together: Sequence[Group]) -> list[str]:
+    """Replace many labels of one method with a text such as "LEAD in 8 of 16 settings"."""
+    names = []
+    for method, title in method_titles(together).items():
+        known = {group.label for group in together if group.method == method}
+        own = [label for label in labels if label in known]
+        if len(own) > MOST_SETTINGS:
+            own = [f"{title} in {len(own)} of {len(known)} settings"]
+        names += own
+    return names
 
 
 def _all_listed(names: Sequence[str]) -> str:

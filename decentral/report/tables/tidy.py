@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from decentral.algorithms.choice import Source
 from decentral.errors import RunWarning, need
 from decentral.experiment.auto_rounds import ESTIMATOR_KEYS
 from decentral.report.escaping import for_spreadsheet
@@ -17,7 +18,7 @@ from decentral.report.reading.runs import Run, flat, networks_of, other_versions
 from decentral.report.reading.targets import finite, unknown_cost_notes
 from decentral.report.tables.at_budget import what_is_unrecorded
 from decentral.report.tables.comparison import Comparison, Kind, compared, priced
-from decentral.report.tables.differences import uneven
+from decentral.report.tables.differences import uneven, unused_keys
 from decentral.report.tables.recorded import recorded_cause
 
 __all__ = ["by_run", "frame_of", "results", "to_csv", "to_json"]
@@ -38,8 +39,9 @@ def by_run(comparison: Comparison) -> dict[str, list[Any]]:
     - status, why, reached: how the run ended, why it missed the target or the budget, and whether it got there.
     - The columns of the comparison: the costs, the best value of the main metric, and at a budget the metrics. On a network, its name.
     - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
-    - chosen.FIELD: the value that "auto" chose for a field of the method, such as chosen.step_size, chosen.local_steps
-      or chosen.estimator.batch.
+    - restarts: how often the run began again with other values.
+    - chosen.FIELD: the value that the run used for a field that "auto", `published` or a restart has set, such as
+      chosen.step_size, chosen.edge_update or chosen.estimator.batch. It includes any factor.
     - Those of `GRAPH`: properties of the graph. Its "gap" is named spectral_gap.
     - folder, origin, variant, title: these attributes of `Run`.
     """
@@ -84,17 +86,22 @@ def graph_facts(run: Run) -> dict[str, float | None]:
 
 
 def _auto_columns(runs: Sequence[Run]) -> dict[str, list[Any]]:
-    """Return the columns with the predicted rounds and with the values that "auto" chose."""
+    """Return the columns with the predicted rounds, the restarts, and the values that "auto" chose."""
     auto = [_on_auto(run) for run in runs]
     names = dict.fromkeys(name for values in auto for name in values)
     return {
         "expected_rounds": [run.run_record.expected_rounds for run in runs],
+        "restarts": [_restarts(run) for run in runs],
         **{f"chosen.{name}": [values.get(name) for values in auto] for name in names},
     }
 
 
+def _restarts(run: Run) -> int:
+    return max([int(run.began_again), *(attempt.restart for attempt in run.run_record.attempts)])
+
+
 def _on_auto(run: Run) -> dict[str, Any]:
-    """Return the values that "auto" chose for the fields of the method, except for the compressor."""
+    """Return the values that the run used and that its configuration does not state, except for the compressor."""
     taken = flat(run.run_record.parameters)
     open_keys = []  # With rounds = "auto", these are chosen unless the configuration has them.
     if run.settings.get("rounds") == "auto":
@@ -105,8 +112,11 @@ def _on_auto(run: Run) -> dict[str, Any]:
     chosen = {}
     for name, value in taken.items():
         given = run.settings.get(f"algorithm.{name}")
-        is_chosen = given == "auto" or (given is None and name in open_keys)
-        if is_chosen and not name.startswith("compressor."):
+        source = run.run_record.sources.get(name, [Source.DEFAULT])[0]
+        is_chosen = (
+            given == "auto" or (given is None and name in open_keys) or source not in (Source.GIVEN, Source.DEFAULT)
+        )
+        if is_chosen and not name.startswith("compressor.") and f"algorithm.{name}" not in unused_keys(run):
             chosen[name] = value
     return chosen
 
@@ -156,9 +166,7 @@ def _why(comparison: Comparison, run: Run, has_arrived: bool) -> str | None:
         recorded = [metric for metric in comparison.metrics if finite(run, metric).size]
         findings = [what_is_unrecorded(run, comparison.budget, metric) for metric in recorded]
         events += [finding for finding in findings if finding not in shortfall]
-    events += [cause, run.changed]
-    if run.began_again:
-        events.append("restarted with other step sizes")
+    events += [cause, run.changed, run.restart]
     if lost := run.run_record.lost_agents:
         events.append(f"lost {len(lost)} of its agents")
     return "; ".join(filter(None, events)) or None

@@ -112,6 +112,11 @@ def ranked_costs(rows: Sequence[Row]) -> list[str]:
     return costs
 
 
+def main_cost(rows: Sequence[Row]) -> str:
+    """Return the time if the user has described it, and otherwise the traffic."""
+    return ranked_costs(rows)[0]
+
+
 def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: str = "") -> str:
     """Say which method needs the least of each cost, as in ``LEAD needs the fewest bytes. NIDS needs 2.6 times as many bytes.``
 
