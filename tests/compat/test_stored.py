@@ -85,7 +85,7 @@ def test_a_study_continues_and_is_compared(capsys):
     first, *others = (run.experiment.folder for run in study.load("study.toml").runs)
     before = [contents(folder) for folder in others]
     assert main(["study", "study.toml", "--resume"]) == 0
-    assert f"4 x was computed by {OLD}" in capsys.readouterr().out
+    assert f"4 runs came from {OLD}" in capsys.readouterr().out
     assert [contents(folder) for folder in others] == before
     np.testing.assert_allclose(np.load(first / "final.npz")["x"], EXPECTED["study"], rtol=1e-9, atol=1e-12)
     assert main(["compare", "results/study", "--csv"]) == 0
@@ -227,7 +227,7 @@ def test_a_damaged_checkpoint_outlives_a_resume_from_an_older_one():
 def test_a_study_says_that_it_has_passed_over_a_checkpoint(capsys):
     (study.load("study.toml").runs[0].experiment.folder / "checkpoint" / "round-30.npz").write_bytes(b"damaged")
     assert main(["study", "study.toml", "--resume"]) == 0
-    assert "1 x has unused checkpoints" in capsys.readouterr().out
+    assert "1 run left unused checkpoints" in capsys.readouterr().out
 
 
 @pytest.mark.core

@@ -138,8 +138,8 @@ def _doubt_about_sites(record: RunRecord, ranks: Ranks) -> str:
     return ""
 
 
-def set_aside_if_outdated(e: Experiment, resume: bool) -> None:
-    """Move stored work that a study must repeat into the folder `OUTDATED` beside it."""
+def set_aside_if_outdated(e: Experiment, resume: bool) -> str:
+    """Move stored work that a study must repeat into the folder `OUTDATED` beside it. Return the reason, or ""."""
     record = read_run_record(e.folder)
     why = ""
     if record and not resume:
@@ -147,7 +147,7 @@ def set_aside_if_outdated(e: Experiment, resume: bool) -> None:
     if not why and done(e) and (what := _changed_since(e, record, Ranks())):
         why = f"{what} changed since the stored run"
     if not why:
-        return
+        return ""
     lock = Lock(e.folder)
     try:
         take(lock)
@@ -155,6 +155,7 @@ def set_aside_if_outdated(e: Experiment, resume: bool) -> None:
             move_outdated(e, lock, why)
     finally:
         lock.release()
+    return why
 
 
 def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
