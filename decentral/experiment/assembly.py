@@ -25,7 +25,7 @@ from decentral.graph.weights import MixingMatrix
 from decentral.kinds.base import Evaluator
 from decentral.metrics.held_out import CommonRows, HeldOut, SiteRows
 from decentral.neighborhood import Neighborhood
-from decentral.problems import Problem
+from decentral.problems import Problem, penalty
 from decentral.problems.coordinates import LEAST_BLOCK
 from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.registry import named
@@ -235,6 +235,11 @@ class Data(Struct, eq=False):
         else:
             found = replace(found, l2_by_feature=self.coordinates.l2)
         problem = problems.build(experiment.problem, found)
+        if self.coordinates is not None and (term := problem.nonsmooth_term) is not None:
+            has_free_intercept = own_data.has_free_intercept(experiment)
+            problem.nonsmooth_term = penalty.in_coordinates(
+                term, self.coordinates.scales, problem.d, has_free_intercept
+            )
         problem.public = self.public(experiment)
         return problem
 
