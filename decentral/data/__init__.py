@@ -56,6 +56,7 @@ OWN = {
         "group",
         "drop",
         "missing",
+        "totals",
         "regression",
         "size",
         "categorical",

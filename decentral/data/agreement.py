@@ -8,13 +8,13 @@ from __future__ import annotations
 import json
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import reduce
 from typing import Any
 
 import numpy as np
 
-from decentral.data import encoder, lazy, sparse, table_migration
+from decentral.data import encoder, lazy, sparse
 from decentral.data.columns import gist
 from decentral.data.dataset import is_rounding
 from decentral.data.encoder import GAP
@@ -27,23 +27,13 @@ Summary = dict[str, Any]
 """JSON values and arrays that describe a site; "path" is its file."""
 
 
-def check_private(sites: Sequence[Summary]) -> None:
-    """Reject mismatched columns and identifier columns before any site sends the values of its text columns."""
+def check_headers(sites: Sequence[Summary]) -> None:
+    """Reject mismatched columns before any site sends the values of its text columns."""
     for name in sites[0]["absent"]:
         if all(name in site["absent"] for site in sites):
             raise DataError(f'data.drop: no site has a column "{name}"{nearest(name, sites[0]["columns"])}')
     if all(site["named"] for site in sites):
         _check_names(sites, [site["columns"] for site in sites])
-    for name in dict.fromkeys(name for site in sites for name in site["texts"]):
-        counts = [
-            (n, site["rows"]) for site in sites for own, n in site["texts"].items() if folded(own) == folded(name)
-        ]
-        if encoder.looks_like_names(counts):
-            shown = json.dumps(name, ensure_ascii=False)
-            raise DataError(
-                f"column {shown} has many values with few rows each, as names and identifiers do: leave it out by "
-                f"data.drop = [{shown}], or to one-hot encode it, set data.categorical = [{shown}]"
-            )
 
 
 def differ_in_order(headers: Sequence[list[str]]) -> bool:
@@ -54,9 +44,12 @@ def differ_in_order(headers: Sequence[list[str]]) -> bool:
     return all(sorted(header) == sorted(first) for header in headers)
 
 
-def inputs(sites: Sequence[Summary], notes: list[str], is_lenient: bool = False) -> list[dict[str, Any]]:
+def inputs(
+    sites: Sequence[Summary], notes: list[str], key: Callable[[str], str] = encoder.meaning
+) -> list[dict[str, Any]]:
     """Return the common columns in the form of `Dataset.inputs`, in the order of the first site.
 
+    Values with the same `key` are one category.
     The "mean" of a numeric column that has gaps at any site is None, until `with_means` sets it.
 
     Raises:
@@ -98,7 +91,7 @@ def inputs(sites: Sequence[Summary], notes: list[str], is_lenient: bool = False)
                 f'"{text}" in {listed(kinds["text"], 3)}: use the same type at all sites, or if these are categories set {force}'
             )
         elif "text" in kinds:
-            values = _categories(f"column {name}", forms, sites, notes, is_lenient)
+            values = _categories(f"column {name}", forms, sites, notes, key)
             agreed.append({"name": column["name"], "values": values})
         elif any("mean" in form or is_empty(form) for form in forms):
             agreed.append({"name": column["name"], "mean": None})
@@ -110,10 +103,9 @@ def inputs(sites: Sequence[Summary], notes: list[str], is_lenient: bool = False)
 
 
 def _categories(
-    what: str, forms: list[dict[str, Any]], sites: Sequence[Summary], notes: list[str], is_lenient: bool
+    what: str, forms: list[dict[str, Any]], sites: Sequence[Summary], notes: list[str], key: Callable[[str], str]
 ) -> list[str]:
     """Return the values that a text column has at any site, sorted, and warn of doubtful spellings."""
-    key = (lambda value: table_migration.meaning(spelled(value))) if is_lenient else encoder.meaning
     values = encoder.common_values([form["values"] for form in forms], key)
     common = encoder.common_spellings((value for form in forms for value in form["values"]), key)
     filled = [i for i, form in enumerate(forms) if not is_empty(form)]
@@ -274,6 +266,12 @@ def scaling(sites: Iterable[Summary], scale: str) -> tuple[Array | None, Array |
         return np.zeros(1), np.where(size > 0, size, 1.0)
     if scale != "standard":
         return None, None
+    mean, deviation = standardization(sites)
+    return mean, np.where(deviation > 0, deviation, 1.0)
+
+
+def standardization(sites: Iterable[Summary]) -> tuple[Array, Array]:
+    """Return the mean and the deviation of each column. That of a column which varies only by rounding is 0."""
     origin = next(iter(sites))["mean"]
     rows = 0
     total = 0
@@ -282,4 +280,4 @@ def scaling(sites: Iterable[Summary], scale: str) -> tuple[Array | None, Array |
         total += site["rows"] * (site["mean"] - origin)
     mean = origin + total / rows
     deviation = np.sqrt(sum(site["squares"] + site["rows"] * (site["mean"] - mean) ** 2 for site in sites) / rows)
-    return mean, np.where(is_rounding(deviation, mean), 1.0, deviation)
+    return mean, np.where(is_rounding(deviation, mean), 0.0, deviation)

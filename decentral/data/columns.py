@@ -9,11 +9,11 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import doubts, encoder, table_migration
+from decentral.data import encoder, names
 from decentral.data.dataset import Raw
-from decentral.data.doubts import Identifier
 from decentral.data.encoder import GAP, Input
 from decentral.data.nodes import Nodes
+from decentral.data.rules import Rules
 from decentral.data.table_source import Source, TypedTable
 from decentral.data.typed_table import NULL, TRUTH, Column, Kind, is_marker, is_number
 from decentral.errors import DataError, listed
@@ -45,7 +45,6 @@ class Roles:
         categorical: The columns that are one-hot encoded whatever they hold.
         numeric: The columns that are features even if they look like identifiers.
         may_name_agents: Whether a column "agent" may assign the rows to agents.
-        is_lenient: Whether the table is read for a run that version 0.16.0 or an earlier one began.
     """
 
     label: int
@@ -54,7 +53,6 @@ class Roles:
     categorical: set[int]
     numeric: set[int]
     may_name_agents: bool = True
-    is_lenient: bool = False
 
 
 def check_missing(missing: Any) -> None:
@@ -65,7 +63,7 @@ def check_missing(missing: Any) -> None:
         )
 
 
-def samples(table: TypedTable, roles: Roles, missing: str, regression: bool, nodes: Nodes | None = None) -> Raw:
+def samples(table: TypedTable, roles: Roles, missing: str, regression: bool, nodes: Nodes | None, rules: Rules) -> Raw:
     """Encode a table as samples.
 
     Args:
@@ -85,7 +83,8 @@ def samples(table: TypedTable, roles: Roles, missing: str, regression: bool, nod
     features = [c for c in features if c != agent]
     if not features:
         raise DataError(f"{source.path}: the table has a label column but no feature columns")
-    features, identifiers = _without_row_numbers(table, features, roles)
+    counters = rules.counters(table, features, roles.numeric)
+    features = [c for c in features if c not in counters.left_out]
 
     gaps = {label: _gaps(columns[label], has_markers=not columns[label].is_categorical)}
     if agent is not None:
@@ -93,13 +92,13 @@ def samples(table: TypedTable, roles: Roles, missing: str, regression: bool, nod
     if missing != "fill":
         gaps |= {c: _feature_gaps(columns[c], missing) for c in features}
     faults, remedies = _drop_incomplete(table, {c: rows for c, rows in gaps.items() if len(rows)}, missing, features)
-    unclear = {c: fault for c in features if (fault := _fault(table, c, roles.is_lenient))} | identifiers
+    unclear = {c: fault for c in features if (fault := _fault(table, c, rules))} | {**counters.faults}
     if regression and label not in roles.categorical and (fault := not_a_number(table, label, is_target=True)):
         faults.append((label, fault))
     if faults or unclear:
-        raise DataError(_refusal(source, roles, [*faults, *unclear.items()], {*unclear}, {*identifiers}, remedies))
+        raise DataError(_refusal(source, roles, [*faults, *unclear.items()], {*unclear}, {*counters.faults}, remedies))
 
-    inputs, known = _settle(table, features, roles, missing)
+    inputs, known = _settle(table, features, roles, missing, rules)
     loaders = tuple(partial(columns.__getitem__, c) for c in features)
     labels = _labels(table, roles)
     return Raw(
@@ -113,6 +112,7 @@ def samples(table: TypedTable, roles: Roles, missing: str, regression: bool, nod
         known=known,
         from_floats=labels.dtype.kind == "f" and _has_floats(columns[label]),
         typed_columns=loaders if source.is_site else (),
+        counters=counters.undecided,
     )
 
 
@@ -124,34 +124,6 @@ def _has_floats(column: Column) -> bool:
 def _texts(column: Column) -> Array:
     column = column.coded()
     return column.by_row(column.texts, "")
-
-
-def _without_row_numbers(table: TypedTable, features: list[int], roles: Roles) -> tuple[list[int], dict[int, str]]:
-    """Leave out the columns that surely number the rows. Return the others, and the faults of those that may do so."""
-    source = table.source
-    kept: list[int] = []
-    faults = {}
-    for position in features:
-        column = table.columns[position].typed()
-        found = None
-        if column.values is None and not column.is_categorical and position not in roles.numeric:
-            header = source.first[position] if source.header else None
-            found = doubts.identifier(header, column.cells[: table.training_rows])
-        name = source.name(position)
-        is_last_chance = not kept and position == features[-1]
-        if found and (found is Identifier.POSSIBLE or roles.is_lenient or is_last_chance):
-            source.note(
-                f"column {name} looks like an identifier and counts as a feature; to leave it out: data.drop = [{name}]"
-            )
-        elif found is Identifier.CERTAIN:
-            source.note(
-                f"column {name} numbers the rows and is left out; if it is a feature, set data.numeric = [{name}]"
-            )
-            continue
-        elif found is Identifier.LIKELY:
-            faults[position] = f"column {name}: it looks like row numbers or identifiers"
-        kept.append(position)
-    return kept, faults
 
 
 def _gaps(column: Column, has_markers: bool) -> Array:
@@ -228,17 +200,18 @@ def not_a_number(table: TypedTable, position: int, is_target: bool = False) -> s
     return f'{table.where(wrong[0], position)}: "{cell}" {what}'
 
 
-def _fault(table: TypedTable, position: int, is_lenient: bool) -> str:
+def _fault(table: TypedTable, position: int, rules: Rules) -> str:
     """Return why a feature can be read neither as numbers nor as categories, or ""."""
     if fault := not_a_number(table, position):
         return fault
     column = table.columns[position].typed()
-    count, rows = len(column.texts), len(column.cells)
-    if column.is_categorical or is_lenient or not encoder.looks_like_names([(count, rows)]):
+    if column.is_categorical or not rules.refuses_names:
+        return ""
+    reason = names.reason(len(column.texts), len(column.cells))
+    if not reason or (table.source.is_site and len(column.texts) <= names.MOST_VALUES):  # The sites judge together.
         return ""
     numbers = "; if they are numbers, give the column a numeric type" if all(map(is_number, column.texts)) else ""
-    name = table.source.name(position)
-    return f"column {name}: it has {count} distinct values in {rows} rows, as names and identifiers do{numbers}"
+    return f"column {table.source.name(position)}: it {reason}{numbers}"
 
 
 def _refusal(
@@ -257,21 +230,23 @@ def _refusal(
         remedies: Advice to append.
     """
 
-    def names(columns: set[int]) -> str:
+    def listing(columns: set[int]) -> str:
         return f"[{', '.join(map(source.name, sorted(columns)))}]"
 
     found = [fault for _, fault in sorted(faults)]
     sentences = [f"{source.path}, {listed(found, 12, '; ')}"]
     if unclear:
-        sentences.append(f"To one-hot encode the values, set data.categorical = {names(roles.categorical | unclear)}")
+        sentences.append(f"To one-hot encode the values, set data.categorical = {listing(roles.categorical | unclear)}")
     if numbers:
-        sentences.append(f"To keep the numbers, set data.numeric = {names(roles.numeric | numbers)}")
+        sentences.append(f"To keep the numbers, set data.numeric = {listing(roles.numeric | numbers)}")
     if bad := {c for c, _ in faults} - {roles.label}:
-        sentences.append(f"Or leave out columns by data.drop = {names(roles.dropped | bad)}")
+        sentences.append(f"Or leave out columns by data.drop = {listing(roles.dropped | bad)}")
     return ". ".join([*sentences, *remedies])
 
 
-def _settle(table: TypedTable, features: list[int], roles: Roles, missing: str) -> tuple[list[Input], dict[int, int]]:
+def _settle(
+    table: TypedTable, features: list[int], roles: Roles, missing: str, rules: Rules
+) -> tuple[list[Input], dict[int, int]]:
     """Give the features their final types, and fill their gaps. Return their inputs, and `Raw.known`."""
     source = table.source
     inputs: list[Input] = []
@@ -303,9 +278,8 @@ def _settle(table: TypedTable, features: list[int], roles: Roles, missing: str) 
                     if len(present)
                     else f"all {len(gaps)} in column {name}"
                 )
-        if column.kind is Kind.CELLS or (roles.is_lenient and column.values):
-            key = table_migration.meaning if roles.is_lenient else encoder.meaning
-            column = column.respelled(list(encoder.common_spellings(column.texts, key).values()))
+        if rules.has_spellings(column):
+            column = column.respelled(list(encoder.common_spellings(column.texts, rules.meaning).values()))
         if column is not given:
             table.columns[position] = column
         inputs.append(encoder.input_of(source.first[position] if source.header else "", column) | mean)

@@ -152,6 +152,7 @@ class Raw(Struct, eq=False):
         absent: The names in data.drop that one site's table lacks.
         known: For each entry of `inputs` that has a "mean", by its position, the number of cells that had a value.
         typed_columns: Of a site's table, a function for each of its inputs, which returns the `Column` behind it.
+        counters: Of a site's table, the columns that may number the rows; see `counters.among_sites`.
         weights: The weight of each row, if the source has any; see `sample_weights`.
     """
 
@@ -173,6 +174,26 @@ class Raw(Struct, eq=False):
     from_floats: bool = False
     weights: Array | None = None
     typed_columns: tuple[Callable[[], Any], ...] = ()
+    counters: tuple[Any, ...] = ()
+
+    def without(self, name: str) -> Raw:
+        """Return the samples without the numeric feature of this name."""
+        names = [one["name"] for one in self.inputs] or [*self.columns]
+        place = names.index(name)
+        others = np.delete(np.arange(len(self.columns)), self.columns.index(name))
+        if sparse.is_sparse(self.X):
+            X = sparse.applied(self.X, lambda rows: sparse.canonical(rows[:, others]))
+        else:
+            X = lazy.applied(self.X, lambda rows: rows.take(others, axis=1))
+        return replace(
+            self,
+            X=X,
+            columns=tuple(self.columns[other] for other in others),
+            inputs=self.inputs[:place] + self.inputs[place + 1 :],
+            known={at - (at > place): count for at, count in self.known.items()},
+            typed_columns=self.typed_columns[:place] + self.typed_columns[place + 1 :],
+            counters=tuple(one for one in self.counters if one.name != name),
+        )
 
 
 def stored(raw: Raw, wanted: bool | None, needs_dense: str, name: str) -> Raw:

@@ -2,55 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
-from enum import Enum, auto
 from typing import Any
 
 import numpy as np
 
 from decentral.errors import listed
-from decentral.state import Array
 
-IDENTIFIER = re.compile(
-    r"(?i:(.*[\W_])?(id|uid|nr)|index|idx|row|rowid|row_?num(ber)?|key|no\.?|#)|.*[a-z](Id|ID)|Unnamed: 0.*|"
-)
-"""Typical names of identifier columns, including the empty name of an index."""
-ID = re.compile(r"(?i:(.*[\W_])?(id|uid))|.*[a-z](Id|ID)")
-"""Those of them that no quantity has."""
-ENOUGH_ROWS = 20
-"""With at least this many rows, integers are unlikely to be sorted or to fill a range by chance."""
 YEARS = range(1800, 2101)
-
-
-class Identifier(Enum):
-    """How sure it is that a column numbers its rows, or names them."""
-
-    POSSIBLE = auto()
-    LIKELY = auto()
-    CERTAIN = auto()
-
-
-def identifier(name: str | None, values: Array) -> Identifier | None:
-    """Judge a numeric column by its name and its values. Without a header `name` is None."""
-    count = len(values)
-    if count < 3 or any((part != np.rint(part)).any() for part in (values[:ENOUGH_ROWS], values)):
-        return None
-    values = values.astype(np.float64)
-    low, span = int(values.min()), np.ptp(values)
-    fills_range = count - 1 <= span < 2 * count and len(np.unique(values)) == count
-    is_named_so = name is not None and IDENTIFIER.fullmatch(name)
-    if is_named_so and fills_range:
-        return Identifier.CERTAIN
-    is_consecutive = fills_range and span == count - 1 and count >= ENOUGH_ROWS
-    is_counter = is_consecutive and (low in (0, 1) or (low >= 100 and low not in YEARS))
-    if is_counter or (ID.fullmatch(name or "") and span > 1):
-        return Identifier.LIKELY
-    is_sorted = (np.diff(values) > 0).all()
-    is_short_counter = is_sorted and low in (0, 1) and span == count - 1
-    if is_named_so or is_short_counter or (count >= ENOUGH_ROWS and (is_sorted or fills_range)):
-        return Identifier.POSSIBLE
-    return None
 
 
 def are_names(first: Sequence[float], columns: Sequence[Sequence[float]]) -> bool:

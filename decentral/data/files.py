@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import re
 import zipfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -16,16 +15,18 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import text_files
-from decentral.data import byte_strings, doubts, lazy, libsvm, limits, npz, pixels, table_files, table_migration
+from decentral.data import byte_strings, doubts, lazy, libsvm, limits, npz, pixels, table_files
 from decentral.data.columns import Roles, check_missing, samples
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
+from decentral.data.rules import Rules
 from decentral.data.sparse import checked as checked_sparse
 from decentral.data.sparse import is_sparse, stacked
-from decentral.data.table import Sheet, Table
-from decentral.data.table_migration import LENIENT_READER, SECOND_READER
+from decentral.data.table import lines
+from decentral.data.table_migration import rules_of
 from decentral.data.table_source import Source, TypedTable, as_list, places_of
 from decentral.data.text_columns import Dialect
+from decentral.data.totals import check_totals
 from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 
@@ -46,7 +47,6 @@ FOREIGN = {
 """The signatures of unsupported formats, with their descriptions for error messages."""
 SIGNATURES = {".gz": rb"\x1f\x8b", ".bz2": rb"BZh\d1AY&SY", ".xz": rb"\xfd7zXZ", ".zip": rb"PK\x03\x04"}
 """How a compressed file begins, by its suffix."""
-LONGEST_LINE = 1 << 27
 
 
 def read_file(
@@ -72,6 +72,7 @@ def read_file(
     encoding: str | None = None,
     decimal: str | None = None,
     comments: bool | None = None,
+    totals: str = "refuse",
 ) -> Raw:
     """Read a table, an .npz or .npy file, LibSVM text or a folder of images. The content determines the format.
 
@@ -100,6 +101,7 @@ def read_file(
         numeric: The columns that are features even if they look like identifiers.
         encoding: The encoding of a text file. The default is UTF-8.
         decimal, comments: As in `Dialect`.
+        totals: What happens to rows that only look like totals: "refuse", "drop" or "keep".
 
     Returns:
         The samples, their labels, and the warnings.
@@ -108,7 +110,7 @@ def read_file(
         DataError: If an argument is invalid, or a file cannot be read.
     """
     paths = [_existing(path, "path"), *([] if test is None else [_existing(test, "test")])]
-    _check_keys(missing, regression, header, sheet, reader)
+    _check_keys(regression, header, sheet)
     _check_text_keys(encoding, decimal, comments)
     if size is not None and not paths[0].is_dir():
         raise DataError(f"{paths[0]}: data.size is for a folder of images, and this is a file")
@@ -119,7 +121,8 @@ def read_file(
         as_list(categorical),
         as_list(numeric),
         missing,
-        reader,
+        totals,
+        rules_of(reader),
         header,
         sheet,
         encoding,
@@ -158,12 +161,17 @@ class _TableKeys:
     categorical: list[str | int]
     numeric: list[str | int]
     missing: str
-    reader: str | None
+    totals: str
+    rules: Rules
     header: bool | None = None
     sheet: str | int | None = None
     encoding: str | None = None
     decimal: str | None = None
     comments: bool | None = None
+
+    def __post_init__(self) -> None:
+        check_missing(self.missing)
+        check_totals(self.totals)
 
     def given(self) -> list[str]:
         """Return the names of the keys about columns and cells that differ from their defaults."""
@@ -177,6 +185,7 @@ class _TableKeys:
             "decimal": None,
             "comments": None,
             "missing": "refuse",
+            "totals": "refuse",
         }
         return [f"data.{key}" for key, default in defaults.items() if getattr(self, key) != default]
 
@@ -255,23 +264,17 @@ class _Files:
         self.current = path
         keys = self.keys
         dialect = Dialect(keys.header, keys.decimal, keys.comments)
-        if keys.reader:
-            dialect = Dialect(keys.header, comments=True, is_lenient=True)
-        source: Source
         if kind == "table":
             limits.require_text(path, 8)
-            text = partial(lines, path, keys.encoding, is_lenient=bool(keys.reader))
-            source = Table(path, text, keys.names(), dialect, self.notes)
+            source = keys.rules.text(path, keys.encoding, keys.names(), dialect, self.notes)
         elif kind in table_files.WORKBOOKS:
             cells, choice = table_files.sheet(path, kind, None if keys.sheet is None else str(keys.sheet))
             if choice:
                 self.choices.append(choice)
                 self.notes.append(f"{path}: {choice[0].lower()}{choice[1:]}")
-            source = Sheet(
-                path, cells, keys.names(), Dialect(keys.header, None, dialect.comments, dialect.is_lenient), self.notes
-            )
+            source = keys.rules.sheet(path, cells, keys.names(), dialect, self.notes)
         else:
-            source = table_files.parquet(path, not keys.reader) if kind == "Parquet" else table_files.copy(path)
+            source = keys.rules.parquet(path) if kind == "Parquet" else table_files.copy(path)
             source.notes = self.notes
         source.is_site = site
         return source
@@ -294,21 +297,6 @@ class _Files:
         return replace(_joined(parts, self.paths), from_floats=from_floats)
 
 
-def lines(path: Path, encoding: str | None = None, is_lenient: bool = False) -> Iterator[str]:
-    """Yield the lines of a text file. Raises DataError if it is not text in this encoding."""
-    open_text: Any = table_migration.open_text if is_lenient else text_files.open_text
-    with open_text(path, encoding, "data.encoding") as text:
-        bounded = text if is_lenient else iter(partial(text.readline, LONGEST_LINE + 1), "")
-        for number, line in enumerate(bounded, 1):
-            if len(line) > LONGEST_LINE:
-                raise DataError(f"{path}, line {number}: it is longer than the limit of {LONGEST_LINE:,} characters")
-            if "\0" in line:
-                raise DataError(
-                    f"{path}, line {number}: it has a NUL byte: save it as UTF-8 text, or set data.encoding"
-                )
-            yield line.lstrip("\ufeff")  # joined files have several byte-order marks
-
-
 def _encoded(
     sources: list[Source], keys: _TableKeys, regression: bool, nodes: Nodes | None, may_name_agents: bool = True
 ) -> Raw:
@@ -319,18 +307,16 @@ def _encoded(
             source.respell(keys.names())
         absent = _absent(sources[0], keys.drop)
     roles = _roles(sources[0], keys, [one for one in keys.drop if one not in absent], may_name_agents)
-    table = _typed(sources, roles)
-    if keys.reader:
-        table_migration.convert(table, keys.reader, roles.label)
-    return replace(samples(table, roles, keys.missing, regression, nodes), absent=absent)
+    table = _typed(sources, roles, keys)
+    keys.rules.convert(table, roles.label)
+    return replace(samples(table, roles, keys.missing, regression, nodes, keys.rules), absent=absent)
 
 
 def read_site_table(source: Source, table: Mapping[str, Any], nodes: Nodes | None, may_name_agents: bool) -> Raw:
     """Read a frame with the keys of [data], as `read_file` reads the file of a site. Raises DataError."""
     drop, categorical, numeric = (table.get(key, []) for key in ("drop", "categorical", "numeric"))
-    keys = _TableKeys(
-        table["label"], None, drop, categorical, numeric, table.get("missing", "refuse"), table.get("reader")
-    )
+    missing, totals = (table.get(key, "refuse") for key in ("missing", "totals"))
+    keys = _TableKeys(table["label"], None, drop, categorical, numeric, missing, totals, rules_of(table.get("reader")))
     regression = table.get("regression", False)
     source.is_site = True
     raw = _with_targets(_encoded([source], keys, regression, nodes, may_name_agents), regression, source.path)
@@ -353,17 +339,12 @@ def _with_targets(raw: Raw, regression: bool, path: Path | str) -> Raw:
     return raw
 
 
-def _check_keys(missing: Any, regression: Any, header: Any, sheet: Any, reader: Any) -> None:
-    check_missing(missing)
+def _check_keys(regression: Any, header: Any, sheet: Any) -> None:
     for key, value in (("regression", regression), ("header", False if header is None else header)):
         if not isinstance(value, bool):
             raise DataError(f"data.{key} = {value!r}: give true or false")
     if isinstance(sheet, bool) or not isinstance(sheet, str | int | None):
         raise DataError(f"data.sheet = {sheet!r}: give the name of a sheet")
-    if reader not in (None, SECOND_READER, LENIENT_READER):
-        raise DataError(
-            f'data.reader = {reader!r}: give "{SECOND_READER}" or "{LENIENT_READER}" to read tables as that version did, or remove it'
-        )
 
 
 def _check_text_keys(encoding: Any, decimal: Any, comments: Any) -> None:
@@ -431,6 +412,8 @@ def _kind(path: Path, labeled: bool, encoding: str | None = None) -> str:
     suffixes = {suffix.lower() for suffix in path.suffixes}
     if path.suffix.lower() == ".npz":
         return ".npz"
+    if table_files.is_parquet(path):
+        return "Parquet"
     with text_files.open_binary(path) as file:
         start = file.read(1 << 14)
         if start.startswith(b"PK\x03\x04"):
@@ -481,7 +464,7 @@ def _roles(source: Source, keys: _TableKeys, drop: list[str | int], may_name_age
     numeric = {source.number(column, "numeric") for column in keys.numeric}
     for column in sorted(categorical & dropped):
         source.note(f"data.categorical has no effect on column {source.name(column)}, which data.drop leaves out")
-    index = set() if keys.reader == SECOND_READER else source.index() - {label, group, *dropped, *categorical, *numeric}
+    index = keys.rules.index(source) - {label, group, *dropped, *categorical, *numeric}
     for column in sorted(index):
         if source.first[column] != "agent" or not may_name_agents:
             dropped.add(column)
@@ -489,15 +472,16 @@ def _roles(source: Source, keys: _TableKeys, drop: list[str | int], may_name_age
             source.note(
                 f"column {name} is the index of a data frame and is left out; if it is a feature, set data.numeric = [{name}]"
             )
-    return Roles(label, group, dropped, categorical - dropped, numeric, may_name_agents, is_lenient=bool(keys.reader))
+    return Roles(label, group, dropped, categorical - dropped, numeric, may_name_agents)
 
 
-def _typed(sources: list[Source], roles: Roles) -> TypedTable:
+def _typed(sources: list[Source], roles: Roles, keys: _TableKeys) -> TypedTable:
     """Read a table, and append its test table. Their columns are matched by name if both have names."""
     source = sources[0]
     chosen = [c for c in range(len(source.first)) if c not in roles.dropped]
     spelled = {*roles.categorical, *([] if roles.group is None else [roles.group])}
     table = source.read(chosen, spelled)
+    keys.rules.leave_out_totals(table, keys.totals, spelled)
     for test in sources[1:]:
         positions = chosen
         if source.header and test.header and source.first != test.first:
@@ -507,7 +491,9 @@ def _typed(sources: list[Source], roles: Roles) -> TypedTable:
         elif len(test.first) != len(source.first):
             raise DataError(f"{test.path} has {len(test.first)} columns, and {source.path} has {len(source.first)}")
         test_spelled = {position for own, position in zip(chosen, positions, strict=True) if own in spelled}
-        table.append_test(test.read(positions, test_spelled), positions)
+        test_table = test.read(positions, test_spelled)
+        keys.rules.leave_out_totals(test_table, keys.totals, test_spelled)
+        table.append_test(test_table, positions)
     return table
 
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data.files import lines
 from decentral.data.libsvm import read as read_libsvm
 from decentral.data.registry import Recipe
+from decentral.data.table import lines
 from decentral.errors import DataError
 from decentral.state import Array
 

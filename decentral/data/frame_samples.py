@@ -1,4 +1,4 @@
-"""A user's frame with the keys of [data]. If it has only plain numbers it becomes arrays, and otherwise it is read as a table."""
+"""A user's frame with the keys of [data]. It is read as a table, unless it is only a matrix."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import doubts, encoder, masks, sample_weights, sparse, typed_columns
+from decentral.data import encoder, masks, sample_weights, sparse, typed_columns
 from decentral.data.columns import check_missing
 from decentral.data.table_source import places_of
 from decentral.data.typed_columns import TypedSource, name_of
 from decentral.data.typed_table import Kind, is_marker
 from decentral.errors import DataError
 
-KEYS = ("label", "drop", "missing", "categorical", "numeric")
+KEYS = ("label", "drop", "missing", "totals", "categorical", "numeric")
 """The keys of [data] that apply to a frame, and not to arrays."""
 
 
@@ -25,16 +25,26 @@ class Plain:
 
     Attributes:
         objects: "X" and "y" for `arrays.checked_samples`, and the names of the "columns".
-        has_doubts: Whether some column may be no feature, or only some have names. Version 0.16.0 did not mind that.
+        is_matrix: Whether it is sparse, or only numbers its columns. Earlier versions took the arrays of other frames too.
     """
 
     objects: dict[str, Any]
-    has_doubts: bool
+    is_matrix: bool
+
+    @property
+    def has_doubts(self) -> bool:
+        return not self.is_matrix
 
 
 def given_keys(table: Mapping[str, Any]) -> list[str]:
     """Return those of `KEYS` that have another value than their default."""
-    defaults: dict[str, object] = {"drop": [], "categorical": [], "numeric": [], "missing": "refuse"}
+    defaults: dict[str, object] = {
+        "drop": [],
+        "categorical": [],
+        "numeric": [],
+        "missing": "refuse",
+        "totals": "refuse",
+    }
     return [key for key in KEYS if key in table and table[key] != defaults.get(key)]
 
 
@@ -73,27 +83,24 @@ def plain(frame: Any, y: Any, table: Mapping[str, Any], what: str) -> Plain | No
     names = [source.first[position] for position in kept]
     are_named = [isinstance(name, str) for name in frame.columns] if hasattr(frame, "iloc") and not keys else [True]
     objects = {"y": y, "columns": names if all(are_named) else []}
-    has_doubts = any(are_named) != all(are_named) or "agent" in names or bool(source.index() & {*kept})
     if hasattr(frame, "iloc") and sparse.is_sparse(
         stored := sparse.of_frame(frame.iloc[:, kept] if left_out else frame)
     ):
-        return Plain(objects | {"X": stored, "columns": []}, has_doubts="agent" in names)
+        return Plain(objects | {"X": stored, "columns": []}, is_matrix="agent" not in names)
 
     columns = []
-    for position, name in zip(kept, names, strict=True):
+    for position in kept:
         column = source.loaders[position]()
         is_plain = column.values is None or column.kind is Kind.BOOLEANS
         if not is_plain or column.is_categorical or column.nulls().any():
             return None
         if column.kind is Kind.BOOLEANS and table.get("missing") == "fill" and table.get("per_rank"):
             return None  # Another rank may have gaps in it, which make it text.
-        if column.values is None and name not in table.get("numeric", []):
-            has_doubts |= doubts.identifier(name, column.cells) in (doubts.Identifier.LIKELY, doubts.Identifier.CERTAIN)
         columns.append(column)
     if not columns:
         return None
     X = encoder.dense_features(columns, [{"name": name} for name in names], source.rows, what)
-    return Plain(objects | {"X": X}, has_doubts)
+    return Plain(objects | {"X": X}, is_matrix=not any(are_named))
 
 
 def _has_gaps(y: Any) -> bool:

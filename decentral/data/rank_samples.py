@@ -12,7 +12,7 @@ import numpy as np
 from decentral.data import arrays, frame_samples, sample_weights, typed_columns
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
-from decentral.data.table_migration import LENIENT_READER
+from decentral.data.table_migration import LENIENT_READER, rules_of
 from decentral.errors import DataError, unknown_key
 from decentral.state import Array
 
@@ -84,7 +84,9 @@ class RankSamples:
         column = table.get(sample_weights.KEY)
         if typed_columns.is_frame(self.X):
             plain = frame_samples.plain(self.X, self.y, table, name_of_share(agent))
-            if plain is None or (plain.has_doubts and "reader" not in table):
+            if plain is None or not (
+                plain.is_matrix or rules_of(table.get("reader")).reads_as_arrays(plain.objects["columns"])
+            ):
                 return self._read_as_table(table, agent, nodes)
             objects = plain.objects
         if self.weights is not None:
@@ -103,7 +105,8 @@ class RankSamples:
             key: values for key, values in (("y", self.y), (sample_weights.KEY, self.weights)) if values is not None
         }
         source, keys = frame_samples.with_arrays(self.X, {**table, **given}, name_of_share(agent))
-        raw = read_site_table(source, keys, nodes, may_name_agents=self.y is None or "reader" not in table)
+        rules = rules_of(table.get("reader"))
+        raw = read_site_table(source, keys, nodes, may_name_agents=self.y is None or rules.finds_agents_beside_y)
         return sample_weights.attached(raw, keys.get(sample_weights.KEY), name_of_share(agent))
 
 

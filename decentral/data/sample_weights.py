@@ -61,23 +61,8 @@ def _from_column(raw: Raw, column: str, source: str) -> Raw:
     if len(raw.columns) == 1:
         raise DataError(f'{source}: data.{KEY} = "{column}" leaves no feature')
     position = raw.columns.index(column)
-    others = np.delete(np.arange(len(raw.columns)), position)
     if sparse.is_sparse(raw.X):
         weights = sparse.dense(raw.X[:, [position]], source)
-        X = sparse.applied(raw.X, lambda rows: sparse.canonical(rows[:, others]))
     else:
         weights = lazy.loaded(lazy.applied(raw.X, lambda rows: rows[:, [position]]))
-        X = lazy.applied(raw.X, lambda rows: rows.take(others, axis=1))
-    names = list(inputs)
-    known = {at - (at > names.index(column)): count for at, count in raw.known.items()}
-    return replace(
-        raw,
-        X=X,
-        weights=weights[:, 0],
-        columns=tuple(name for name in raw.columns if name != column),
-        inputs=tuple(one for one in raw.inputs if one["name"] != column),
-        known=known,
-        typed_columns=tuple(
-            load for name, load in zip(names or raw.columns, raw.typed_columns, strict=False) if name != column
-        ),
-    )
+    return replace(raw.without(column), weights=weights[:, 0])

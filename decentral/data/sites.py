@@ -15,7 +15,18 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import agreement, doubts, encoder, lazy, pixels, rank_samples, sample_weights, scratch, sparse
+from decentral.data import (
+    agreement,
+    doubts,
+    encoder,
+    lazy,
+    pixels,
+    rank_samples,
+    sample_weights,
+    scratch,
+    site_columns,
+    sparse,
+)
 from decentral.data.agreement import Summary, spelled
 from decentral.data.dataset import (
     SCALES,
@@ -31,8 +42,11 @@ from decentral.data.dataset import (
 )
 from decentral.data.nodes import Nodes, plain
 from decentral.data.rank_samples import is_per_rank
+from decentral.data.rules import Rules
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
+from decentral.data.table_migration import rules_of
+from decentral.data.table_source import places_of
 from decentral.data.typed_table import TRUTH
 from decentral.errors import DataError, Notice, Topic, counted, listed, unknown, unknown_key
 from decentral.logs import byte_text
@@ -45,6 +59,7 @@ READ = (
     "group",
     "drop",
     "missing",
+    "totals",
     "regression",
     "size",
     "categorical",
@@ -167,18 +182,12 @@ def load(
     fewest_rows = table.get("fewest_rows", FEWEST_ROWS) if has_other_ranks else 1
     sites = {agent: Site(table, names, agent, fewest_rows) for agent in own}
 
-    def each(step: Callable[[Site], Summary]) -> Summarize:
-        return lambda: {agent: {"path": site.path} | step(site) for agent, site in sites.items()}
-
-    headers = without_repeats(gather, each(Site.read), "columns")
-    agreement.check_private(headers)
-    is_partly_named = any(header["named"] for header in headers) and all(header["columns"] for header in headers)
-    if is_partly_named or agreement.differ_in_order([header["columns"] for header in headers]):
-        for site in sites.values():
-            site.name_columns()
+    each = partial(_each, sites)
+    rules = rules_of(table.get("reader"))
+    notes = _read(sites, table, gather, rules)
     files = without_repeats(gather, each(Site.describe), "inputs")
-    notes = list(dict.fromkeys(note for file in files for note in file["notes"]))
-    inputs = agreement.inputs(files, notes, is_lenient="reader" in table)
+    notes += list(dict.fromkeys(note for file in files for note in file["notes"]))
+    inputs = agreement.inputs(files, notes, rules.site_meaning)
     if any("mean" in column for column in inputs):
         inputs = agreement.with_means(inputs, gather(each(partial(Site.known_cells, inputs=inputs))))
     _unify_booleans(files, sites.values())
@@ -206,7 +215,8 @@ def load(
 
     parts = gather(each(encode))
     moments = {i: {"rows": len(site.train)} | agreement.moments(site.rows()[0], scale) for i, site in sites.items()}
-    shift, size = agreement.scaling(InBatches(gather, moments, list(names), width), scale)
+    batches = InBatches(gather, moments, list(names), width)
+    shift, size = agreement.standardization(batches) if scale == "standard" else agreement.scaling(batches, scale)
     agents = [{"agent": i, "samples": p["rows"], "classes": p["classes"]} for i, p in zip(names, parts, strict=True)]
     test_rows = sum(part["test"] for part in parts)
     if table.get("test") and not test_rows:
@@ -224,6 +234,8 @@ def load(
 
     train = stack(held=False)
     test = stack(held=True)
+    if size is not None:
+        size = np.where(size > 0, size, 1.0)
     unit = sites[own[0]].raw.unit
     if unit != 1:  # pixels
         shift = unit * (np.zeros(1) if shift is None else shift)
@@ -248,6 +260,27 @@ def load(
         weights=_training_weights(sites.values()),
     )
     return dataset, Shares(agents, test_rows, test.owner)
+
+
+def _each(sites: Mapping[int, Site], step: Callable[[Site], Summary]) -> Summarize:
+    return lambda: {agent: {"path": site.path} | step(site) for agent, site in sites.items()}
+
+
+def _read(sites: Mapping[int, Site], table: Mapping[str, Any], gather: Gather, rules: Rules) -> list[str]:
+    """Read the files, and agree on their columns before any values are sent. Return the warnings. COLLECTIVE."""
+    headers = without_repeats(gather, _each(sites, Site.read), "columns")
+    candidates = {agent: site.raw.counters for agent, site in sites.items()}
+    left_out, notes = site_columns.row_numbers(candidates, [header["columns"] for header in headers], table, gather)
+    if left_out:
+        headers = without_repeats(gather, _each(sites, partial(Site.leave_out, names=left_out)), "columns")
+    agreement.check_headers(headers)
+    if rules.refuses_names and any(header["has text"] for header in headers):
+        site_columns.refuse_names({agent: site.raw for agent, site in sites.items()}, table, gather)
+    is_partly_named = any(header["named"] for header in headers) and all(header["columns"] for header in headers)
+    if is_partly_named or agreement.differ_in_order([header["columns"] for header in headers]):
+        for site in sites.values():
+            site.name_columns()
+    return notes
 
 
 def _training_weights(sites: Iterable[Site]) -> Array | None:
@@ -319,11 +352,14 @@ def _is_sparse(files: list[Summary], width: int, wanted: bool | None, needs_dens
 
 
 def _finished(X: Any, scale: str, shift: Array | None, size: Array | None, intercept: bool) -> Any:
-    """Apply the common scaling, and append a column of ones if `intercept`."""
+    """Apply the common scaling, and append a column of ones if `intercept`. A column of `size` 0 becomes zeros."""
     if sparse.is_sparse(X):
         X = sparse.scaled(X, scale, 0)[0] if size is None else sparse.divided_by_column(X, size)
         return sparse.with_ones(X) if intercept else X
-    X = _scaled(X, scale, 0)[0] if size is None else lazy.applied(X, lambda rows: (rows - shift) / size)
+    if size is None:
+        X = _scaled(X, scale, 0)[0]
+    else:
+        X = lazy.applied(X, lambda rows: np.divide(rows - shift, size, out=np.zeros(rows.shape), where=size > 0))
     return with_ones(X) if intercept else X
 
 
@@ -343,17 +379,18 @@ class Site:
     def read(self) -> Summary:
         self.raw = raw = self._read_own_rows()
         self._require_enough_rows(len(raw.labels) - raw.held)
-        texts = {}
-        for column, load in zip(raw.inputs, raw.typed_columns, strict=False):
-            if "values" in column and not load().is_categorical and "reader" not in self.table:
-                texts[column["name"]] = len(column["values"])
-        return {
-            "rows": len(raw.labels),
-            "texts": texts,
-            "absent": list(raw.absent),
-            "named": bool(raw.columns),
-            "columns": self._header(),
-        }
+        return self._columns()
+
+    def leave_out(self, names: list[str]) -> Summary:
+        for name in names:
+            for place in places_of(name, self.raw.columns):
+                self.raw = self.raw.without(self.raw.columns[place])
+        return self._columns()
+
+    def _columns(self) -> Summary:
+        raw = self.raw
+        has_text = any("values" in column for column in raw.inputs)
+        return {"absent": list(raw.absent), "named": bool(raw.columns), "has text": has_text, "columns": self._header()}
 
     def _require_enough_rows(self, count: int) -> None:
         if count < self.fewest_rows:

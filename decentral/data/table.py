@@ -7,19 +7,35 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
+from decentral import text_files
 from decentral.data import doubts, text_columns
 from decentral.data.table_source import TypedTable, folded
 from decentral.data.text_columns import Dialect, Row, TextSource
-from decentral.data.typed_table import as_float, is_number
+from decentral.data.typed_table import as_float, is_number, spelled
 from decentral.errors import DataError
 
 DELIMITERS = "\t;|,"
 """In the order of preference: commas also occur within numbers. Spaces are the last resort."""
 SAMPLE = 200
 """Rows from which the layout is inferred."""
+LONGEST_LINE = 1 << 27
+
+
+def lines(path: Path, encoding: str | None = None) -> Iterator[str]:
+    """Yield the lines of a text file. Raises DataError if it is not text in this encoding."""
+    with text_files.open_text(path, encoding, "data.encoding") as text:
+        for number, line in enumerate(iter(partial(text.readline, LONGEST_LINE + 1), ""), 1):
+            if len(line) > LONGEST_LINE:
+                raise DataError(f"{path}, line {number}: it is longer than the limit of {LONGEST_LINE:,} characters")
+            if "\0" in line:
+                raise DataError(
+                    f"{path}, line {number}: it has a NUL byte: save it as UTF-8 text, or set data.encoding"
+                )
+            yield line.lstrip("\ufeff")  # joined files have several byte-order marks
 
 
 class Table(TextSource):
@@ -36,6 +52,7 @@ class Table(TextSource):
         self, path: Path, lines: Callable[[], Iterator[str]], names: list[str], dialect: Dialect, notes: list[str]
     ):
         self.path, self.lines, self.dialect, self.notes = path, lines, dialect, notes
+        csv.field_size_limit(max(csv.field_size_limit(), LONGEST_LINE))
         header = dialect.header
         self.delimiter = self._delimiter([*map(folded, names)])
         sample = list(islice(self._records(), SAMPLE))
@@ -127,11 +144,7 @@ class Table(TextSource):
         filled = max(sum(map(bool, cells)) for cells in plain if len(cells) == width)
         numeric = [len(cells) == width and 2 * sum(map(is_number, cells)) > filled for cells in rows]
         above = rows[: [*numeric, True].index(True) + 1]  # a name further down is a value
-        named = [i for i, cells in enumerate(above) if names and names[0] in (*cells, cells[0].lstrip("# "))]
-        if names and not named and not self.dialect.is_lenient:
-            named = [
-                i for i, cells in enumerate(above) if len(cells) == width and folded(names[0]) in map(folded, cells)
-            ]
+        named = self._rows_with_name(above, names[0], width) if names else []
         if named:
             full = [i for i in named if len(rows[i]) == width and 2 * sum(map(bool, rows[i])) > filled]
             return next((i for i in full if not rows[i][0].startswith("# ")), (full or named)[0])
@@ -139,6 +152,11 @@ class Table(TextSource):
             if not self._is_preamble(cells, width, filled):
                 return i
         return 0
+
+    def _rows_with_name(self, rows: list[list[str]], name: str, width: int) -> list[int]:
+        """Return the rows that have this name of a column, or else the full ones that have it in another case."""
+        alike = [i for i, cells in enumerate(rows) if len(cells) == width and folded(name) in map(folded, cells)]
+        return rows_with(rows, name) or alike
 
     def _is_preamble(self, cells: list[str], width: int, filled: int) -> bool:
         """Return whether a row is a comment, a line "sep=" or a title.
@@ -247,8 +265,8 @@ class Table(TextSource):
 class Sheet(Table):
     """A sheet of a workbook, whose layout is inferred like that of a text file."""
 
-    def __init__(self, path: Path, cells: list[list[str]], names: list[str], dialect: Dialect, notes: list[str]):
-        self._cells = cells
+    def __init__(self, path: Path, cells: list[list[object]], names: list[str], dialect: Dialect, notes: list[str]):
+        self._cells = [[_written(cell, dialect.decimal) for cell in row] for row in cells]
         super().__init__(path, lambda: iter(()), names, dialect, notes)
 
     def _delimiter(self, names: list[str]) -> str:
@@ -256,6 +274,15 @@ class Sheet(Table):
 
     def _records(self) -> Iterator[Row]:
         return ((number, cells) for number, cells in enumerate(self._cells, 1) if any(map(str.strip, cells)))
+
+
+def rows_with(rows: list[list[str]], name: str) -> list[int]:
+    return [i for i, cells in enumerate(rows) if name in (*cells, cells[0].lstrip("# "))]
+
+
+def _written(cell: object, decimal: str | None) -> str:
+    """Write a cell of a workbook. A number gets the decimal mark of those that the sheet has as text."""
+    return spelled(cell).replace(".", decimal) if decimal and isinstance(cell, float) else spelled(cell)
 
 
 def _has_numbers(cells: Sequence[str]) -> bool:

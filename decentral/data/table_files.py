@@ -6,7 +6,7 @@ import base64
 import io
 import json
 import zipfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,8 +15,9 @@ import numpy as np
 
 from decentral import text_files
 from decentral.data import limits
+from decentral.data.captions import Caption
 from decentral.data.typed_columns import TypedSource, arrow_source
-from decentral.data.typed_table import Column, Kind, spelled
+from decentral.data.typed_table import Column, Kind
 from decentral.errors import DataError, install_command, need, unknown
 from decentral.state import Array
 
@@ -26,35 +27,64 @@ COPY = "the copy of a frame"
 KINDS = ("Parquet", COPY, *WORKBOOKS)
 COPY_HEADER = "typed_table"
 """The array of a copy that describes its columns, as JSON. Each column's cells are an array under its position."""
+COPY_CAPTIONS = "captions"
+
+
+def is_parquet(path: Path) -> bool:
+    """Whether the file itself is Parquet. A suffix such as .gz then tells how its pages are compressed."""
+    with path.open("rb") as file:
+        start = file.read(1 << 14)
+    return start.startswith(b"PAR1") and b"\0" in start
 
 
 def seekable(path: Path) -> Path | io.BytesIO:
     """Return a file's path, or its content if it is compressed, because a decompressor seeks slowly."""
-    if path.suffix.lower() not in text_files.COMPRESSED:
+    if path.suffix.lower() not in text_files.COMPRESSED or is_parquet(path):
         return path
     with text_files.open_binary(path) as file:
         return io.BytesIO(file.read())
 
 
-def parquet(path: Path, has_arrow_types: bool = True) -> TypedSource:
-    """Open a Parquet file, whose columns are then read one at a time.
-
-    Parquet has no categories of numbers. With `has_arrow_types`, the schema that Arrow has stored beside them tells.
-    """
-    pyarrow = need("pyarrow", f"the Parquet file {path}", error=DataError)
+def parquet_file(path: Path) -> Any:
+    """Open a Parquet file with pyarrow. Raises DataError."""
+    need("pyarrow", f"the Parquet file {path}", error=DataError)
     file = need("pyarrow.parquet", f"the Parquet file {path}", error=DataError).ParquetFile(seekable(path))
-    rows = file.metadata.num_rows
-    limits.require(16.0 * rows * file.metadata.num_columns, f"reading {path}", "Use a file with fewer rows")
-    schema = file.schema_arrow
-    if has_arrow_types and (stored := (file.metadata.metadata or {}).get(b"ARROW:schema")):
-        schema = pyarrow.ipc.read_schema(pyarrow.py_buffer(base64.b64decode(stored))).with_metadata(
-            schema.metadata or {}
-        )
-    names = schema.names
-    return arrow_source(path, schema, lambda position: file.read([names[position]]).column(names[position]), rows)
+    cells = file.metadata.num_rows * file.metadata.num_columns
+    limits.require(16.0 * cells, f"reading {path}", "Use a file with fewer rows")
+    return file
 
 
-def sheet(path: Path, kind: str, chosen: str | None) -> tuple[list[list[str]], str]:
+def stored_schema(file: Any) -> Any:
+    """Return the schema that Arrow has stored in a Parquet file, or None. Parquet itself has no categories of numbers."""
+    import pyarrow
+
+    if stored := (file.metadata.metadata or {}).get(b"ARROW:schema"):
+        schema = pyarrow.ipc.read_schema(pyarrow.py_buffer(base64.b64decode(stored)))
+        return schema.with_metadata(file.schema_arrow.metadata or {})
+    return None
+
+
+def parquet(path: Path) -> TypedSource:
+    """Open a Parquet file, whose columns are then read one at a time."""
+    file = parquet_file(path)
+    schema = stored_schema(file)
+    categorical: set[str] = set()
+    if schema is None:
+        schema = file.schema_arrow
+        categorical = pandas_categories(schema)
+    return arrow_source(path, schema, columns_of(file, schema.names), file.metadata.num_rows, categorical)
+
+
+def columns_of(file: Any, names: list[str]) -> Callable[[int], Any]:
+    return lambda position: file.read([names[position]]).column(names[position])
+
+
+def pandas_categories(schema: Any) -> set[str]:
+    described = (schema.pandas_metadata or {}).get("columns", ())
+    return {one["field_name"] for one in described if one["pandas_type"] == "categorical"}
+
+
+def sheet(path: Path, kind: str, chosen: str | None) -> tuple[list[list[object]], str]:
     """Return the cells of a sheet, by default of the first that has any. If that was a choice, also return a message."""
     content = seekable(path)
     if kind != "xls":
@@ -80,8 +110,7 @@ def sheet(path: Path, kind: str, chosen: str | None) -> tuple[list[list[str]], s
     if chosen is None and len(filled) > 1:
         names = ", ".join(f'"{name}"' for name in filled)
         choice = f'Only the first of the sheets {names} is read; to choose another, set data.sheet = "{filled[1]}"'
-    rows = sheets[chosen or filled[0]].to_numpy(object, na_value="").tolist()
-    return [[spelled(cell) for cell in row] for row in rows], choice
+    return sheets[chosen or filled[0]].to_numpy(object, na_value="").tolist(), choice
 
 
 def arrays_of_copy(source: TypedSource, chosen: Iterable[int]) -> dict[str, Array]:
@@ -97,6 +126,11 @@ def arrays_of_copy(source: TypedSource, chosen: Iterable[int]) -> dict[str, Arra
     return arrays | {COPY_HEADER: np.frombuffer(header.encode(), np.uint8)}
 
 
+def captions_of_copy(source: TypedSource, chosen: Sequence[int]) -> dict[str, Array]:
+    """Return a further array for the copy. Of the other columns and the index, it keeps only which rows they call totals."""
+    return {COPY_CAPTIONS: np.frombuffer(json.dumps(source.captions(chosen)).encode(), np.uint8)}
+
+
 def copy(path: Path) -> TypedSource:
     """Open a file with the `arrays_of_copy`."""
     arrays = np.load(io.BytesIO(path.read_bytes()))
@@ -108,4 +142,7 @@ def copy(path: Path) -> TypedSource:
 
     index = frozenset(position for position, facts in enumerate(columns) if facts["is_index"])
     names = [facts["name"] for facts in columns]
-    return TypedSource(path, names, [partial(load, *one) for one in enumerate(columns)], header["rows"], [], index)
+    loaders: list[Callable[[], Column]] = [partial(load, *one) for one in enumerate(columns)]
+    called = json.loads(arrays[COPY_CAPTIONS].tobytes()) if COPY_CAPTIONS in arrays else {}
+    captions = {int(row): Caption(word) for row, word in called.items()}
+    return TypedSource(path, names, loaders, header["rows"], [], index, captions.copy)

@@ -1,54 +1,203 @@
-"""Read a table as the versions up to 0.16.0 did. A run that one of them began continues with the same rows and features."""
+"""Read a table as an earlier version did. A run that one of them began continues with the same rows and features."""
 
 from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager
+import unicodedata
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
-from decentral import text_files
-from decentral.data.table_source import TypedTable
-from decentral.data.typed_table import TRUTH, Column, Kind, is_marker
+import numpy as np
 
-SECOND_READER = "0.2.0"
-"""The value of data.reader with which an index is a feature and the types of a Parquet file are ignored."""
+from decentral.data import table_files, text_columns
+from decentral.data.counters import Counters
+from decentral.data.rules import Rules
+from decentral.data.table import Sheet, Table, lines, rows_with
+from decentral.data.table_source import Source, TypedTable
+from decentral.data.text_columns import Dialect, TextSource
+from decentral.data.typed_columns import arrow_source
+from decentral.data.typed_table import TRUTH, Column, Kind, is_marker, is_number
+from decentral.errors import DataError
+
+READER = "0.18.0"
+"""What a checkpoint records if data.reader is not set."""
 LENIENT_READER = "0.16.0"
 """The value of data.reader with which doubts are no reason to refuse a table, or to leave out a part of it."""
-READER = "0.17.0"
-"""What a checkpoint records if data.reader is not set."""
+SUMMARY = re.compile(r"(?i)(grand |sub)?(total[se]?|sum|summe|suma|somme|gesamt|razem|average|mean) ?:?")
+IDENTIFIER = re.compile(
+    r"(?i:(.*[\W_])?(id|uid|nr)|index|idx|row|rowid|row_?num(ber)?|key|no\.?|#)|.*[a-z](Id|ID)|Unnamed: 0.*|"
+)
 WINDOWS = {0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(128, 256)}
 """Maps the bytes that "surrogateescape" preserves, because they are not UTF-8, to their Windows-1252 characters."""
 
 
-@contextmanager
-def open_text(path: Path, encoding: str | None, key: str) -> Iterator[Iterator[str]]:
-    """Take every code page for Windows-1252. The right one could sort the values of a column in another order."""
-    with text_files.open_text(path, encoding, key) as text:
-        if encoding is None or codecs.lookup(encoding).name.startswith("utf"):
-            yield text
+class Rules017(Rules):
+    """Version 0.17.0 guessed totals in text and workbooks, and row numbers at each site. What it accepted is not checked again."""
+
+    refuses_names = False
+
+    def reads_as_arrays(self, columns: list[str]) -> bool:
+        return bool(columns) and not any(name == "agent" or IDENTIFIER.fullmatch(name) for name in columns)
+
+    def sheet(
+        self, path: Path, cells: list[list[object]], named: list[str], dialect: Dialect, notes: list[str]
+    ) -> Source:
+        return Sheet(path, cells, named, replace(dialect, decimal=None), notes)
+
+    def parquet(self, path: Path) -> Source:
+        file = table_files.parquet_file(path)
+        return _parquet(path, file, table_files.stored_schema(file) or file.schema_arrow)
+
+    def leave_out_totals(self, table: TypedTable, setting: str, categorical: Collection[int]) -> None:
+        if not isinstance(table.source, TextSource):
             return
-    with text_files.open_text(path, "latin-1", key) as text:
-        yield (line.encode("latin-1").decode("utf-8", "surrogateescape").translate(WINDOWS) for line in text)
+        words: dict[str, list[int]] = {}
+        for row, (_, cells) in enumerate(table.source.rows()):
+            if SUMMARY.fullmatch(word := next(filter(None, map(str.strip, cells)), "")):
+                words.setdefault(word, []).append(row)
+        called = [rows[0] for rows in words.values() if len(rows) == 1]
+        last = len(table.lines) - 1
+        candidates = called or ([last] if last >= 10 else [])
+        if totals := [row for row in candidates if _is_summary(table, row, candidates, is_called_so=bool(called))]:
+            table.keep(np.delete(np.arange(last + 1), totals))
+
+    def counters(self, table: TypedTable, features: list[int], numeric: Collection[int]) -> Counters:
+        source = table.source
+        left_out = []
+        for position in features:
+            if not source.header or position in numeric or not IDENTIFIER.fullmatch(source.first[position]):
+                continue
+            column = table.columns[position].typed()
+            numbers = column.numbers()[: table.training_rows]
+            is_whole = column.values is None and not column.is_categorical and (numbers == np.rint(numbers)).all()
+            if is_whole and 3 <= len(numbers) == len(np.unique(numbers)) and np.ptp(numbers) < 2 * len(numbers):
+                left_out.append(position)
+        return Counters(left_out[: len(features) - 1])
 
 
-def meaning(value: str) -> str:
-    """Only 1 and 1.0 were one category."""
-    return re.sub(r"^(-?\d+)[.,]0$", r"\1", value)
+class Rules016(Rules):
+    """Up to version 0.16.0, totals were samples, row numbers were features, and every mark was a decimal one."""
+
+    refuses_names = False
+    finds_agents_beside_y = False
+
+    def reads_as_arrays(self, columns: list[str]) -> bool:
+        return True
+
+    def lines(self, path: Path, encoding: str | None) -> Iterator[str]:
+        """Take every code page for Windows-1252. The right one could sort the values of a column in another order."""
+        if encoding is None or codecs.lookup(encoding).name.startswith("utf"):
+            return lines(path, encoding)
+        decoded = (line.encode("latin-1").decode("utf-8", "surrogateescape") for line in lines(path, "latin-1"))
+        return (line.translate(WINDOWS).lstrip("\ufeff") for line in decoded)
+
+    def text(self, path: Path, encoding: str | None, named: list[str], dialect: Dialect, notes: list[str]) -> Source:
+        return _Table016(path, lambda: self.lines(path, encoding), named, Dialect(dialect.header, comments=True), notes)
+
+    def sheet(
+        self, path: Path, cells: list[list[object]], named: list[str], dialect: Dialect, notes: list[str]
+    ) -> Source:
+        return _Sheet016(path, cells, named, Dialect(dialect.header, comments=True), notes)
+
+    def parquet(self, path: Path) -> Source:
+        file = table_files.parquet_file(path)
+        return _parquet(path, file, file.schema_arrow)
+
+    def leave_out_totals(self, table: TypedTable, setting: str, categorical: Collection[int]) -> None:
+        pass
+
+    def convert(self, table: TypedTable, label: int) -> None:
+        _parse_again(table, label, has_types=True)
+
+    def counters(self, table: TypedTable, features: list[int], numeric: Collection[int]) -> Counters:
+        return Counters()
+
+    def meaning(self, value: str) -> str:
+        """Only 1 and 1.0 were one category."""
+        return re.sub(r"^(-?\d+)[.,]0$", r"\1", value)
+
+    def site_meaning(self, value: str) -> str:
+        return self.meaning(unicodedata.normalize("NFKC", value))
+
+    def has_spellings(self, column: Column) -> bool:
+        return column.kind is Kind.CELLS or bool(column.values)
 
 
-def convert(table: TypedTable, reader: str, label: int) -> None:
+class Rules02(Rules016):
+    """In version 0.2.0 an index was a feature, and the types of a Parquet file were ignored."""
+
+    def index(self, source: Source) -> set[int]:
+        return set()
+
+    def convert(self, table: TypedTable, label: int) -> None:
+        _parse_again(table, label, has_types=False)
+
+
+EARLIER = {"0.2.0": Rules02(), LENIENT_READER: Rules016(), "0.17.0": Rules017()}
+
+
+def rules_of(reader: Any) -> Rules:
+    """Return the rules for a value of data.reader. Raises DataError."""
+    if reader is None:
+        return Rules()
+    if not isinstance(reader, str) or reader not in EARLIER:
+        versions = " or ".join(f'"{version}"' for version in EARLIER)
+        raise DataError(f"data.reader = {reader!r}: give {versions} to read tables as that version did, or remove it")
+    return EARLIER[reader]
+
+
+class _Table016(Table):
+    def read(self, chosen: Sequence[int], categorical: Collection[int] = ()) -> TypedTable:
+        return text_columns.parsed(self, chosen, categorical)[0]
+
+    def _rows_with_name(self, rows: list[list[str]], name: str, width: int) -> list[int]:
+        return rows_with(rows, name)
+
+
+class _Sheet016(Sheet, _Table016):
+    pass
+
+
+def _parquet(path: Path, file: Any, schema: Any) -> Source:
+    """The metadata of pandas declared categories, whatever their type, and periods were their ordinals."""
+    import pyarrow
+
+    types = [getattr(field.type, "storage_type", field.type) for field in schema]
+    plain = pyarrow.schema(zip(schema.names, types, strict=True), schema.metadata)
+    columns = table_files.columns_of(file, schema.names)
+    return arrow_source(path, plain, columns, file.metadata.num_rows, table_files.pandas_categories(schema))
+
+
+def _is_summary(table: TypedTable, row: int, candidates: list[int], is_called_so: bool) -> bool:
+    """If a row is called so, half of its numbers must be sums or means. Otherwise all must be sums, and it must have two."""
+    matches = []
+    exceeding = 0
+    for column in table.columns.values():
+        numbers = column.numbers()
+        others = np.delete(numbers, candidates)
+        others = others[~np.isnan(others)]
+        if is_number(column.cell(row)) and len(others):
+            results = [others.sum(), others.mean()] if is_called_so else [others.sum()]
+            matches.append(bool(np.isclose(numbers[row], results, rtol=0.005).any()))
+            exceeding += abs(numbers[row]) > np.abs(others).max()
+    if is_called_so:
+        return any(matches) and 2 * sum(matches) >= len(matches)
+    return all(matches) and len(matches) > 1 and exceeding > 0
+
+
+def _parse_again(table: TypedTable, label: int, has_types: bool) -> None:
     """Give typed columns the kinds that they had after they were printed as text, and parsed again."""
     is_parquet = isinstance(table.source.path, Path)
     for position, column in table.columns.items():
-        if column.kind is Kind.NUMBERS and reader == SECOND_READER:
+        if column.kind is Kind.NUMBERS and not has_types:
             table.columns[position] = replace(column, is_categorical=False)
         elif column.kind in (Kind.TEXT, Kind.BOOLEANS if is_parquet else None):
             cells = Column.of_text(column.texts, column.cells)
             is_boolean = all(value.lower() in TRUTH or is_marker(value) for value in cells.texts)
-            is_untyped = reader == SECOND_READER or (is_parquet and position == label)
+            is_untyped = not has_types or (is_parquet and position == label)
             if not is_untyped and (column.is_categorical or not is_boolean):
                 cells = replace(cells, kind=Kind.TEXT, is_categorical=column.is_categorical)
             table.columns[position] = cells

@@ -7,12 +7,13 @@ import re
 import unicodedata
 from abc import ABC, abstractmethod
 from collections.abc import Collection, MutableMapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from decentral.data.captions import Caption
 from decentral.data.typed_table import Column, is_number
 from decentral.errors import DataError, listed_with_last, nearest, unknown
 from decentral.state import Array
@@ -125,12 +126,14 @@ class TypedTable:
 
     Attributes:
         lines: The line or row number that messages give for each row.
+        captions: The captions that rows have in the columns that were not read, or in a frame's index.
         held: The number of trailing rows that come from `test`.
     """
 
     source: Source
     columns: MutableMapping[int, Column]
     lines: Array
+    captions: dict[int, Caption] = field(default_factory=dict)
     held: int = 0
     test: Source | None = None
 
@@ -142,6 +145,7 @@ class TypedTable:
         """Keep only these rows."""
         self.held = int((rows >= self.training_rows).sum())
         self.lines = self.lines[rows]
+        self.captions = {}
         for position, column in self.columns.items():
             self.columns[position] = column.taken(rows)
 

@@ -1,4 +1,4 @@
-"""Collect the rows of a text table into typed columns. Settle its decimal mark, and leave out its rows of totals."""
+"""Collect the rows of a text table into typed columns. Settle its decimal mark."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from itertools import islice
 
 import numpy as np
 
+from decentral.data import captions
+from decentral.data.captions import Caption
 from decentral.data.spool import Lists
 from decentral.data.table_source import Source, TypedTable
 from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, is_number
@@ -29,12 +31,6 @@ GROUPED = {
 """Numbers such as 1.234,5, which show that this is the decimal mark of their column."""
 PADDED = re.compile(r"\n *0\d+ *\n")
 """A line of digits that begins with a zero, as codes do."""
-SUMMARY = re.compile(r"(?i)(grand |sub)?(total[se]?|sum|summe|suma|somme|gesamt|razem|average|mean) ?:?")
-"""The first cell of a row of totals or means."""
-ROUNDED = 0.005
-"""The relative error that rounding may cause in such a row."""
-FEWEST_SUMMED = 10
-"""With so many rows, a last row does not equal their sums by chance."""
 
 Example = tuple[int, str]
 """A row, and its cell in some column."""
@@ -51,13 +47,11 @@ class Dialect:
         header: Whether the first row names the columns.
         decimal: The decimal mark.
         comments: Whether a full row that begins with "# " is a comment.
-        is_lenient: Whether totals are samples and every mark is a decimal one, as up to version 0.16.0.
     """
 
     header: bool | None = None
     decimal: str | None = None
     comments: bool | None = None
-    is_lenient: bool = False
 
 
 class TextSource(Source):
@@ -72,18 +66,32 @@ class TextSource(Source):
 
 
 def read(source: TextSource, chosen: Sequence[int], categorical: Collection[int]) -> TypedTable:
-    """Read these columns. Those of plain numbers are parsed at once, and the others keep their cells."""
+    """Read these columns, and remove their thousands separators. Raises DataError if the decimal mark is in doubt."""
+    table, points = parsed(source, chosen, categorical)
+    others = [column for column in chosen if column not in points and column not in categorical]
+    if source.dialect.decimal:
+        _remove_thousands_separators(table, others, source.dialect.decimal)
+    else:
+        _remove_evident_separators(table, others)
+        _require_clear_marks(table, others, {c: one for c, one in points.items() if one}, source.delimiter)
+    return table
+
+
+def parsed(
+    source: TextSource, chosen: Sequence[int], categorical: Collection[int]
+) -> tuple[TypedTable, dict[int, Example | None]]:
+    """Parse the columns of plain numbers, while the others keep their cells. Also return a number with a point of each."""
     numeric = {column for column in chosen if column not in categorical}
     numbers: Lists[bytes] = Lists()
     points: dict[int, Example] = {}
-    summaries: dict[str, list[int]] = {}
+    unread = sorted(set(range(len(source.first))) - set(chosen))
+    called: dict[int, Caption] = {}
     lines: list[Array] = []
     count = 0
     for numbered, rows, cells in _chunks(source):
         lines.append(np.array(numbered))
-        for row, word in enumerate(map(_first_word, rows), count):
-            if SUMMARY.fullmatch(word):
-                summaries.setdefault(word, []).append(row)
+        for column in unread:
+            called |= captions.by_row(cells[column], count)
         for column in list(numeric):
             joined = "\n".join(("", *cells[column], ""))
             has_points = "." in joined
@@ -108,29 +116,19 @@ def read(source: TextSource, chosen: Sequence[int], categorical: Collection[int]
     for _, rows, cells in _chunks(source) if others else ():  # a second pass, so that numbers are never kept as strings
         for column in others:
             texts.append(column, cells[column], CELL_BYTES * len(rows))
-    table = TypedTable(source, ColumnShelf(), np.concatenate(lines))
+    table = TypedTable(source, ColumnShelf(), np.concatenate(lines), called)
     for column in chosen:
         if column in numeric:
-            parsed = np.frombuffer(b"".join(numbers.read(column)))
-            if column not in points and (np.abs(parsed) < EXACT).all() and not (parsed % 1).any():
-                parsed = parsed.astype(np.int64)
-            table.columns[column] = Column(Kind.NUMBERS, parsed)
+            found = np.frombuffer(b"".join(numbers.read(column)))
+            if column not in points and (np.abs(found) < EXACT).all() and not (found % 1).any():
+                found = found.astype(np.int64)
+            table.columns[column] = Column(Kind.NUMBERS, found)
         else:
             seen: dict[str, int] = {}
             codes = (seen.setdefault(cell, len(seen)) for chunk in texts.read(column) for cell in chunk)
             by_row = np.fromiter(codes, np.int64)
             table.columns[column] = Column.of_text(list(seen), by_row)
-
-    if source.dialect.is_lenient:
-        return table
-    others = [column for column in others if column not in categorical]
-    if source.dialect.decimal:
-        _remove_thousands_separators(table, others, source.dialect.decimal)
-    else:
-        _remove_evident_separators(table, others)
-        _require_clear_marks(table, others, {c: points[c] for c in points if c in numeric}, source.delimiter)
-    _leave_out_totals(table, {rows[0]: word for word, rows in summaries.items() if len(rows) == 1}, categorical)
-    return table
+    return table, {column: points.get(column) for column in sorted(numeric)}
 
 
 def _chunks(source: TextSource) -> Iterator[tuple[Sequence[int], Sequence[list[str]], list[tuple[str, ...]]]]:
@@ -139,10 +137,6 @@ def _chunks(source: TextSource) -> Iterator[tuple[Sequence[int], Sequence[list[s
     while chunk := list(islice(rows, max(64, CHUNK // len(source.first)))):
         lines, cells = zip(*chunk, strict=True)
         yield lines, cells, list(zip(*cells, strict=True))
-
-
-def _first_word(cells: list[str]) -> str:
-    return next(filter(None, map(str.strip, cells)), "")
 
 
 def _floats(cells: tuple[str, ...]) -> Array | None:
@@ -201,48 +195,3 @@ def _require_clear_marks(table: TypedTable, positions: list[int], points: dict[i
                 f'{table.source.path}, {table.where(row, doubtful[0])}: the {words[mark]} of "{cell}" may separate '
                 f'thousands. If it does, set data.decimal = "{other}". If it is the decimal mark, set data.decimal = "{mark}"'
             )
-
-
-def _leave_out_totals(table: TypedTable, words: dict[int, str], categorical: Collection[int]) -> None:
-    """Leave out the rows that hold the sums or means of the others. `words` has the rows that are called so."""
-    last = len(table.lines) - 1
-    source = table.source
-    if words:
-        totals = [row for row in words if _is_summary(table, row, list(words), is_called_so=True)]
-    else:
-        totals = [last] if last >= FEWEST_SUMMED and _is_summary(table, last, [last], is_called_so=False) else []
-    is_category = any(table.columns[position].cell(last) == words.get(last) for position in categorical)
-    if last in words and last not in totals and not is_category:
-        raise DataError(
-            f'{source.path}, line {table.lines[last]}: it begins with "{words[last]}", but does not hold the sums or '
-            "means of the other rows. Remove it. If it is a sample, move it up, or list its column in data.categorical"
-        )
-    for row in totals:
-        source.note(f"line {table.lines[row]} holds the sums or means of the other rows, and is left out")
-    if totals:
-        table.keep(np.delete(np.arange(last + 1), totals))
-
-
-def _is_summary(table: TypedTable, row: int, candidates: list[int], is_called_so: bool) -> bool:
-    """Whether a row sums up the rows that are no `candidates`.
-
-    If it is called so, half of its numbers must be sums or means. Otherwise all must be sums, and it must have two.
-    """
-    matches = []
-    exceeding = 0
-    for column in table.columns.values():
-        if not is_number(column.cell(row)):
-            continue
-        numbers = column.numbers()
-        others = np.delete(numbers, candidates)
-        others = others[~np.isnan(others)]
-        if not len(others):
-            continue
-        results = [others.sum(), others.mean()] if is_called_so else [others.sum()]
-        matches.append(bool(np.isclose(numbers[row], results, rtol=ROUNDED).any()))
-        exceeding += abs(numbers[row]) > np.abs(others).max()
-        if not is_called_so and not matches[-1]:
-            return False
-    if is_called_so:
-        return any(matches) and 2 * sum(matches) >= len(matches)
-    return len(matches) > 1 and exceeding > 0

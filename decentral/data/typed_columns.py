@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import sys
-from collections.abc import Callable, Collection, MutableMapping, Sequence
+from collections.abc import Callable, Collection, Iterable, MutableMapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from functools import partial
@@ -13,10 +14,11 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import byte_strings
+from decentral.data import byte_strings, captions
+from decentral.data.captions import Caption
 from decentral.data.table_source import Source, TypedTable
 from decentral.data.typed_table import EXACT, NULL, Column, ColumnShelf, Kind, is_number, spelled
-from decentral.errors import DataError
+from decentral.errors import DataError, need
 from decentral.state import Array
 
 LOADERS = ("collect", "compute", "read_all", "to_table", "fetch_arrow_table")
@@ -31,6 +33,7 @@ class TypedSource(Source):
     Attributes:
         loaders: For each column, a function that reads it.
         declared_index: The columns that the source itself calls its index.
+        index_captions: A function that returns the captions in an index that is not among the columns.
     """
 
     path: Path | str
@@ -39,6 +42,7 @@ class TypedSource(Source):
     rows: int
     notes: list[str] = field(default_factory=list)
     declared_index: frozenset[int] = frozenset()
+    index_captions: Callable[[], dict[int, Caption]] = dict
 
     def series(self, position: int) -> Any:
         """Return a column of a frame as its library holds it."""
@@ -49,7 +53,18 @@ class TypedSource(Source):
         columns: MutableMapping[int, Column] = ColumnShelf() if isinstance(self.path, Path) else {}
         for position in chosen:
             columns[position] = self.loaders[position]()
-        return TypedTable(self, columns, np.arange(self.rows))
+        return TypedTable(self, columns, np.arange(self.rows), self.captions(chosen))
+
+    def captions(self, chosen: Sequence[int]) -> dict[int, Caption]:
+        """Return the captions that are not in these columns."""
+        return self.index_captions() | _captions_of(map(self._cells, set(range(len(self.first))) - set(chosen)))
+
+    def _cells(self, position: int) -> Any:
+        load = self.loaders[position]
+        if isinstance(load, _FrameColumn):
+            return load.series()
+        column = load()
+        return [] if column.values is None else column.by_row(column.values, "").tolist()
 
     def index(self) -> set[int]:
         return super().index() | self.declared_index
@@ -66,6 +81,19 @@ class TypedSource(Source):
         self.first.append(name)
         self.loaders.append(lambda: column)
         return name
+
+
+def _captions_of(columns: Iterable[Any]) -> dict[int, Caption]:
+    """Return the captions in some series or lists, whose cells may have any type."""
+    import narwhals.stable.v2 as narwhals
+
+    found: dict[int, Caption] = {}
+    for cells in columns:
+        if (series := _series(cells)) is not None:
+            is_text = isinstance(series.dtype, narwhals.String | narwhals.Object | narwhals.Categorical | narwhals.Enum)
+            cells = series.to_list() if is_text else []
+        found |= captions.by_row([cell if isinstance(cell, str) else "" for cell in cells])
+    return found
 
 
 def name_of(column: Any) -> str:
@@ -113,20 +141,27 @@ def source_of(X: Any, what: str) -> TypedSource:
     if _is_arrow(X, "Table"):
         return arrow_source(what, X.schema, X.column, len(X))
     if hasattr(X, "iloc"):  # narwhals takes no frame whose names repeat.
-        return _source(what, [*map(name_of, X.columns)], lambda position: X.iloc[:, position], len(X))
+        source = _source(what, [*map(name_of, X.columns)], lambda position: X.iloc[:, position], len(X))
+        levels = range(X.index.nlevels)
+        return replace(
+            source, index_captions=lambda: _captions_of(X.index.get_level_values(one).to_series() for one in levels)
+        )
     frame = narwhals.from_native(X, eager_only=True)
     names = frame.columns
     return _source(what, names, lambda position: frame.get_column(names[position]).to_native(), len(frame))
 
 
-def arrow_source(path: Path | str, schema: Any, series: Callable[[int], Any], rows: int) -> TypedSource:
+def arrow_source(
+    path: Path | str, schema: Any, series: Callable[[int], Any], rows: int, categorical: Collection[str] = ()
+) -> TypedSource:
     """Return the source of an Arrow table or a Parquet file. A named index of pandas comes first."""
     import pyarrow
 
     described = schema.pandas_metadata or {}
-    categorical = {one["field_name"] for one in described.get("columns", ()) if one["pandas_type"] == "categorical"}
-    categorical |= {one.name for one in schema if pyarrow.types.is_dictionary(one.type)}
-    source = _source(path, schema.names, series, rows, categorical)
+    categorical = {*categorical, *(one.name for one in schema if pyarrow.types.is_dictionary(one.type))}
+    source = _source(
+        path, schema.names, lambda position: _with_periods(series(position), schema.field(position)), rows, categorical
+    )
     levels = described.get("index_columns", [])
     for level in levels:  # pandas stores a range by its bounds alone.
         if isinstance(level, dict) and isinstance(level["name"], str) and level["name"] not in source.first:
@@ -137,7 +172,23 @@ def arrow_source(path: Path | str, schema: Any, series: Callable[[int], Any], ro
     order = index + [position for position in range(len(source.first)) if position not in index]
     names = [source.first[position] for position in order]
     loaders = [source.loaders[position] for position in order]
-    return TypedSource(path, names, loaders, rows, declared_index=frozenset(range(len(index))))
+    return replace(source, first=names, loaders=loaders, declared_index=frozenset(range(len(index))))
+
+
+def _with_periods(column: Any, described: Any) -> Any:
+    """Convert a column to periods of pandas if it holds their ordinals. Arrow knows their type only if pandas has told it."""
+    metadata = described.metadata or {}
+    if getattr(described.type, "extension_name", "") == "pandas.period":
+        frequency = described.type.freq
+    elif metadata.get(b"ARROW:extension:name") == b"pandas.period":
+        frequency = json.loads(metadata[b"ARROW:extension:metadata"])["freq"]
+    else:
+        return column
+    pandas = need("pandas", f'the periods of the column "{described.name}"', error=DataError)
+    periods = [
+        None if ordinal is None else pandas.Period(ordinal=ordinal, freq=frequency) for ordinal in column.to_pylist()
+    ]
+    return pandas.Series(periods, dtype=object)
 
 
 def _source(
@@ -148,7 +199,8 @@ def _source(
         _FrameColumn(partial(series, one), f'{path}: the column "{names[one]}"', names[one] in categorical)
         for one in kept
     ]
-    return TypedSource(path, [names[position] for position in kept], loaders, rows)
+    source = TypedSource(path, [names[position] for position in kept], loaders, rows)
+    return replace(source, index_captions=lambda: _captions_of(map(series, set(range(len(names))) - set(kept))))
 
 
 @dataclass(frozen=True)

@@ -51,21 +51,38 @@ def test_the_decimal_mark_settles_thousands(mark, other):
     assert read(f"{text}1{mark}234{other}5;1\n").X.ravel().tolist() == [2354, 987, 1234.5]
 
 
-@pytest.mark.parametrize(
-    "last", [f"Total,{SUMS}\n", f",{SUMS}\n", f"Yhteensä,{SUMS}\n", "Average,{:.2f},{:.2f}\n".format(*X.mean(axis=0))]
-)
+@pytest.mark.parametrize("word", ["Total", "SUM:", "Grand total", "Total 2026", "All"])
 @pytest.mark.parametrize("drop", [[], ["shop"]])
-def test_a_row_of_totals_is_no_sample(last, drop):
-    found = read(f"shop,x,label\n{ROWS}{last}", drop=drop)
-    assert found.y.tolist() == X[:, 1].tolist() and "line 32 holds the sums or means" in found.notes[0]
+def test_a_row_of_totals_is_no_sample(word, drop):
+    text = f"shop,x,label\n{ROWS}{word},{SUMS}\n"
+    found = read(text, drop=drop)
+    assert found.y.tolist() == X[:, 1].tolist() and "line 32 holds the sums of the other rows" in found.notes[0]
+    assert len(read(text, drop=drop, totals="keep").y) == 31
 
 
-def test_a_row_that_is_only_called_total():
-    text = f"shop,x,label\n{ROWS}Total,2.5,8.5\n"
-    with pytest.raises(DataError, match='begins with "Total".*data.categorical'):
+@pytest.mark.parametrize(
+    "last", [f",{SUMS}\n", f"Yhteensä,{SUMS}\n", "Average,{:.2f},{:.2f}\n".format(*X.mean(axis=0)), "Total,2.5,8.5\n"]
+)
+def test_a_row_that_only_looks_like_a_total_is_refused(last):
+    text = f"shop,x,label\n{ROWS}{last}"
+    with pytest.raises(DataError, match='line 32 .*data.totals = "drop".*data.totals = "keep"'):
         read(text)
+    assert read(text, totals="drop").y.tolist() == X[:, 1].tolist()
+    assert len(read(text, totals="keep", drop=["shop"]).y) == 31
+    with pytest.raises(DataError, match="data.totals = True: give"):
+        read(text, totals=True)
+
+
+def test_total_may_be_a_category():
+    text = f"shop,x,label\n{ROWS}Total,2.5,8.5\n"
     assert len(read(text, categorical=["shop"]).y) == 31
     assert len(read(text + "Total,1.5,2.5\n").y) == 32
+
+
+def test_the_totals_of_a_test_file_are_left_out():
+    Path("test.csv").write_text(f"shop,x,label\n{ROWS}Total,{SUMS}\n")
+    found = read(f"shop,x,label\nTotal,{SUMS}\n{ROWS}", test="test.csv")
+    assert found.y.tolist() == found.test[1].tolist() == X[:, 1].tolist()
 
 
 def test_a_full_row_may_begin_with_a_hash():
@@ -83,7 +100,16 @@ def test_row_numbers_are_left_out(name, values):
     assert read(with_column(name, values), numeric=[name]).columns == (name, "x")
 
 
-@pytest.mark.parametrize(("name", "values"), [("case", range(1, 31)), ("patient_id", np.arange(30) // 2 * 37)])
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("case", range(1, 31)),
+        ("week_nr", range(7, 37)),
+        ("OrderId", range(30)),
+        ("patient_id", np.arange(30) // 2 * 37),
+        ("index", np.arange(30) ** 2),
+    ],
+)
 def test_possible_row_numbers_are_refused(name, values):
     with pytest.raises(DataError, match=rf'data.numeric = \["{name}"\].*data.drop'):
         read(with_column(name, values))

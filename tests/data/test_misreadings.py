@@ -68,24 +68,24 @@ def test_a_key_may_name_the_index():
 
 
 @pytest.mark.parametrize(
-    ("name", "values", "warned"),
+    ("name", "values"),
     [
-        ("Unnamed: 0_y", SHUFFLED * 37, True),
-        ("year", SHUFFLED + 1990, True),
-        ("case", np.arange(30) ** 2, True),
-        ("paid", SHUFFLED * 37, False),
-        ("age", SHUFFLED // 2 + 20, False),
-        ("id", NOISE, False),
+        ("year", SHUFFLED + 1990),
+        ("area", np.arange(30) ** 2),
+        ("age", SHUFFLED + 20),
+        ("has_id", SHUFFLED % 2),
+        ("id", NOISE),
     ],
 )
-def test_identifiers_get_a_warning(name, values, warned):
+def test_quantities_are_no_identifiers(name, values):
     found = read(FRAME.assign(**{name: values}).to_csv(index=False))
-    assert found.columns == ("noise", name)
-    assert (f'data.drop = ["{name}"]' in notes(found)) == warned
+    assert found.columns == ("noise", name) and not found.notes
 
 
-def test_an_index_that_is_not_first_gets_a_warning():
-    assert "data.drop = [1]" in notes(read("a,,label\n0.5,7,0\n1.5,2,1\n2.5,9,0\n"))
+def test_an_index_that_is_not_first():
+    assert read("a,,label\n0.5,1,0\n1.5,2,1\n2.5,0,0\n").columns == ("a",)
+    with pytest.raises(DataError, match=r'data.drop = \["Unnamed: 0_y"\]'):
+        read(FRAME.assign(**{"Unnamed: 0_y": SHUFFLED * 37}).to_csv(index=False))
 
 
 def test_codes_with_leading_zeros_get_a_warning():

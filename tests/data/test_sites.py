@@ -109,8 +109,8 @@ def test_refusals(text: str | None, keys: dict[str, Any], message: str) -> None:
 
 def test_identifiers_are_refused_although_each_site_has_few() -> None:
     for i in range(3):
-        Path(f"{i}.csv").write_text("name,label\n" + "".join(f"{name},{i % 2}\n" for name in "abcdefgh"))
-    with pytest.raises(DecentralError, match='column "name" has many values with few rows each'):
+        Path(f"{i}.csv").write_text("name,label\n" + "".join(f"{name}{i},{i % 2}\n" for name in "abcdefgh"))
+    with pytest.raises(DecentralError, match='column "name": it has many values, most of which occur at one'):
         decentral.run(configured("{agent}.csv"))
 
 
