@@ -116,7 +116,8 @@ def _called_totals(table: TypedTable, samples: Array, called: dict[Caption, Arra
         tally = _tally(table, rows, np.setdiff1d(samples, rows, assume_unique=True))
         is_alone = len(rows) == 1
         if tally.has_sums(fewest_evident=1) or (is_alone and tally.evident_sums):
-            if is_alone and rows[0] in summing and tally.summaries == tally.numbers:
+            holds_sums = tally.evident_sums > 1 or tally.summaries == tally.numbers
+            if is_alone and rows[0] in summing and holds_sums:
                 return Totals(rows, "holds the sums of the other rows", is_certain=True)
             return Totals(rows, "is called a total, and holds sums of other rows")
         if is_alone and 1 < tally.means == tally.numbers:

@@ -2,6 +2,7 @@
 every source and every set of sites. The oracle is the table as it was before the totals were added."""
 
 import re
+import zipfile
 from pathlib import Path
 
 import numpy as np
@@ -18,12 +19,24 @@ pq = pytest.importorskip("pyarrow.parquet", reason="pyarrow is not installed")
 
 ROWS = 48
 MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split()
-SOURCES = ("csv", "semicolons", "Parquet", "pandas", "frame and y", "polars", "site files", "site Parquet", "per rank")
+SOURCES = (
+    "csv",
+    "semicolons",
+    "xlsx",
+    "Parquet",
+    "pandas",
+    "frame and y",
+    "polars",
+    "site files",
+    "site Parquet",
+    "per rank",
+)
 
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(pd, "read_excel", lambda *_, **__: {"Sheet": pd.read_pickle("cells")})  # needs no openpyxl
 
 
 def drawn(rng, rows=ROWS):
@@ -78,7 +91,9 @@ def saved(table, kind, stem):
         table.to_parquet(f"{stem}.parquet", index=False)
         return ".parquet"
     if kind == "xlsx":
-        table.to_excel(f"{stem}.xlsx", index=False)
+        pd.DataFrame([list(table), *table.to_numpy(object).tolist()], dtype=object).to_pickle("cells")
+        with zipfile.ZipFile(f"{stem}.xlsx", "w") as book:
+            book.writestr("xl/workbook.xml", "")
         return ".xlsx"
     table.to_csv(f"{stem}.csv", index=False, **({"sep": ";", "decimal": ","} if kind == "semicolons" else {}))
     return ".csv"
@@ -158,10 +173,9 @@ def test_columns(name):
         require_samples(read(source, parts, **keys), expected, source)
 
 
-def test_a_workbook_has_the_same_rules():
-    pytest.importorskip("openpyxl", reason="openpyxl is not installed")
+def test_a_total_may_have_a_row_number():
     table = drawn(np.random.default_rng(0))
-    require_samples(read("xlsx", [TOTALS["total"][0](table).assign(id=range(ROWS + 1))]), table, "xlsx")
+    require_samples(read("csv", [TOTALS["total"][0](table).assign(id=range(ROWS + 1))]), table, "csv")
 
 
 @pytest.mark.parametrize("source", ["csv", "Parquet", "frame", "frame and y"])
@@ -270,7 +284,6 @@ def test_a_quoted_cell_may_be_long():
 
 @pytest.mark.parametrize(("decimal", "expected"), [(",", 2.354), (".", 2354)])
 def test_the_decimal_mark_applies_to_the_text_of_a_workbook(decimal, expected):
-    pytest.importorskip("openpyxl", reason="openpyxl is not installed")
     table = pd.DataFrame({"price": ["2,354", 1.125, 7], "label": [0.5, 1.5, 2.125]})
     found = read("xlsx", [table], decimal=decimal)
     assert found.to_numpy().tolist() == [[expected, 0.5], [1.125, 1.5], [7, 2.125]]

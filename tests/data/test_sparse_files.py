@@ -13,7 +13,7 @@ import scipy.sparse as sp
 
 import decentral
 from decentral import data
-from decentral.data import files, libsvm, limits, own, sparse
+from decentral.data import libsvm, limits, own, sparse
 from decentral.data.files import read_file
 from decentral.errors import ConfigError, DataError
 
@@ -140,7 +140,7 @@ def test_a_compressed_text_is_refused_by_its_beginning(
 
 
 def test_a_line_has_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "LONGEST_LINE", 20)
+    monkeypatch.setattr("decentral.data.table.LONGEST_LINE", 20)
     with pytest.raises(DataError, match="line 1: it is longer than the limit of 20"):
         read_file(written(tmp_path))
 
