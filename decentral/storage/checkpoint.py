@@ -16,7 +16,7 @@ from msgspec import Struct, field
 from decentral.errors import ConfigError
 from decentral.state import Array, aligned_empty, drop_later_fields, rows, rows_of
 from decentral.storage import formats, npz
-from decentral.storage.folder import save_arrays
+from decentral.storage.folder import save_private_arrays
 from decentral.storage.records import BEST, Row, read_arrays, read_run_record
 from decentral.storage.run_record import AcceptedChange, AttemptEntry, Loss
 
@@ -188,7 +188,7 @@ class Checkpoint(Struct, eq=False):
             arrays["gradient_bound"] = self.gradient_bound
         arrays |= {f"coordinates.{name}": array for name, array in self.coordinates.items()}
         arrays |= {f"best.{name}": array for name, array in (best or {}).items()}
-        save_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
+        save_private_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
 
     @property
     def folder(self) -> Path:
@@ -324,6 +324,8 @@ class Checkpoint(Struct, eq=False):
             return found
         except ConfigError:
             raise
+        except PermissionError:
+            raise ConfigError(f"{path} can be read only by its owner, since it may reveal samples") from None
         except Exception:  # NumPy raises many different exceptions for damaged files
             raise ConfigError(f"{path} is damaged") from None
 
@@ -369,7 +371,7 @@ def save_part(folder: Path, k: int, arrays: Mapping[str, Array | npz.Stream]) ->
     path = folder / "checkpoint" / f"round-{k}.{os.urandom(4).hex()}"
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        save_arrays(path, {f"state.{name}": rows for name, rows in arrays.items()})
+        save_private_arrays(path, {f"state.{name}": rows for name, rows in arrays.items()})
     except OSError as error:
         return "", error.strerror or str(error)
     return path.name, ""

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 from weakref import WeakSet
@@ -18,6 +19,8 @@ from decentral.errors import ConfigError
 from decentral.state import Array
 from decentral.storage import npz
 
+PRIVATE = 0o600
+"""The mode of a file that may hold a number for each sample. The signs in a table of SAGA are the labels."""
 LOCK = ".lock"
 LOCK_TIMEOUT = 3.0
 """Seconds to wait for a lock. Ranks exit a second after their launcher was killed."""
@@ -36,14 +39,14 @@ def now() -> str:
 
 
 @contextmanager
-def replaced(path: Path) -> Iterator[IO[bytes]]:
+def replaced(path: Path, is_private: bool = False) -> Iterator[IO[bytes]]:
     """Open a temporary file that atomically replaces `path` once it is on disk, so a crash leaves the old or the new content.
 
-    Processes that replace the same file, on any machine, do not mix their bytes.
+    Processes that replace the same file, on any machine, do not mix their bytes. No other user can ever open a private file.
     """
     part = path.with_name(f".{path.name}.part{os.urandom(4).hex()}")
     try:
-        with part.open("wb") as file:
+        with open(part, "xb", opener=partial(os.open, mode=PRIVATE if is_private else 0o666)) as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
@@ -73,6 +76,20 @@ def save_arrays(path: Path, arrays: Mapping[str, Array | npz.Stream]) -> None:
     """Write an .npz file atomically."""
     with replaced(path) as file:
         npz.write(file, arrays)
+
+
+def save_private_arrays(path: Path, arrays: Mapping[str, Array | npz.Stream]) -> None:
+    """Like `save_arrays`, for a file that only its owner may read."""
+    with replaced(path, is_private=True) as file:
+        npz.write(file, arrays)
+
+
+def make_private(folder: Path) -> None:
+    """Close the checkpoints and tables in a run folder to other users. Up to 0.17.0 they had the usual mode."""
+    for path in (*folder.glob("checkpoint/*"), *folder.glob("unused/*/round-*"), *folder.glob("tables/*/*")):
+        with suppress(OSError):  # Some file systems have no modes.
+            if path.is_file():
+                path.chmod(PRIVATE)
 
 
 def remove_parts(folder: Path) -> None:

@@ -22,7 +22,7 @@ from decentral import logs
 from decentral.errors import ConfigError, FolderError, Notice, Topic, unknown
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, remove_checkpoints
-from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
+from decentral.storage.folder import Lock, make_private, now, remove_parts, save_arrays, write_text
 from decentral.storage.npz import Stream
 from decentral.storage.records import BEST, COLUMNS, TRAINING, TRAINING_COLUMNS, best_facts, read_arrays
 from decentral.storage.run_record import BestModel, RunRecord
@@ -82,6 +82,7 @@ class Recorder:
         self._kept = [begun] if begun is not None and begun.parents[1] == self.folder else []  # checkpoints
         try:
             remove_parts(self.folder)
+            make_private(self.folder)
             if best:
                 self.record.best = BestModel.of(best_facts(best))
             self.record.status = "running"

@@ -22,7 +22,7 @@ from decentral.state import Array
 from decentral.storage import layout, npz
 from decentral.storage.checkpoint import Checkpoint, checkpoints, opened, remove_checkpoints, round_of
 from decentral.storage.disks import Disks
-from decentral.storage.folder import LOCK, Lock, remove_parts, replaced, save_arrays
+from decentral.storage.folder import LOCK, Lock, make_private, remove_parts, replaced, save_arrays, save_private_arrays
 from decentral.storage.recorder import record_text, unwritable
 from decentral.storage.records import BEST, DONE, TRAINING, read_arrays, read_best, read_run_record
 from decentral.storage.run_record import RunRecord
@@ -88,6 +88,7 @@ class Copies:
 
         def clear() -> None:
             remove_parts(self.folder)
+            make_private(self.folder)
             best = self._best_at(start)
             later = [path.stem for path in checkpoints(self.folder) if start and round_of(path) > start.round]
             for stem in sorted({*unused, *later}):
@@ -136,7 +137,7 @@ class Copies:
 
         def write() -> None:
             best = read_arrays(self.folder / BEST)
-            save_arrays(path, index | {f"best.{key}": array for key, array in best.items()})
+            save_private_arrays(path, index | {f"best.{key}": array for key, array in best.items()})
 
         if self.disks.is_shared:
             return ""
@@ -289,10 +290,10 @@ def _span(source: IO[bytes]) -> tuple[int, int]:
     return offset, size
 
 
-def write_pieces(path: Path, offset: int, pieces: Iterator[Array]) -> None:
+def write_pieces(path: Path, offset: int, pieces: Iterator[Array], is_private: bool = False) -> None:
     """Replace a file, or continue it from a positive offset."""
     if not offset:
-        with replaced(path) as file:
+        with replaced(path, is_private) as file:
             file.writelines(piece.data for piece in pieces)
         return
     with path.open("r+b") as file:

@@ -200,7 +200,7 @@ def _fetch(disks: Disks, sender: int, name: str, size: int) -> None:
         elif disks.ranks.rank == 0:
             pieces = disks.relay(None, size, [sender, 0])
             try:
-                write_pieces(path, 0, pieces)
+                write_pieces(path, 0, pieces, is_private=name not in FILES)
             except OSError as error:
                 for _ in pieces:  # The sender must not wait for ever.
                     pass

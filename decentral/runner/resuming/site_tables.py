@@ -16,7 +16,7 @@ import numpy as np
 from decentral.loop import Setup
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, opened
-from decentral.storage.folder import save_arrays
+from decentral.storage.folder import save_private_arrays
 
 
 def new_token() -> str:
@@ -35,7 +35,7 @@ def save(folder: Path, setup: Setup, k: int, token: str, tables: Mapping[str, Ar
     try:
         for place, samples in zip(_folders(folder, setup), setup.problem.slices(), strict=True):
             place.mkdir(parents=True, exist_ok=True)
-            save_arrays(place / f"round-{k}.{token}", {name: table[samples] for name, table in tables.items()})
+            save_private_arrays(place / f"round-{k}.{token}", {name: table[samples] for name, table in tables.items()})
     except OSError as error:
         return error.strerror or str(error)
     return ""
