@@ -74,7 +74,7 @@ def as_in_0_17(e: Experiment) -> Experiment:
         return e
     if e.published:
         return own_data.as_benchmark(e)
-    return replace(e, objective=BY_FORMAT)
+    return replace(e, objective=BY_FORMAT, problem=own_data.without_automatic_scaling(e.problem))
 
 
 def as_in_0_16(e: Experiment) -> Experiment:

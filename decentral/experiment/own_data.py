@@ -54,7 +54,16 @@ def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Ex
             problem[PRECONDITION] = written.get(PRECONDITION, AUTO)
         if e.published and problem.get(PRECONDITION) == AUTO:  # It is our addition to the method.
             problem[PRECONDITION] = False
+    if objective == BY_FORMAT:
+        problem = without_automatic_scaling(problem)
     return replace(e, problem=problem)
+
+
+def without_automatic_scaling(problem: dict[str, Any]) -> dict[str, Any]:
+    """Return a table [problem] as 0.17.0 had it, which never preconditioned `l1` or `box`."""
+    if not problems.can_precondition(problem) or not problems.has_nonsmooth_term(problem):
+        return problem
+    return {key: value for key, value in problem.items() if key != PRECONDITION or value is True}
 
 
 def as_benchmark(e: Experiment) -> Experiment:

@@ -299,7 +299,9 @@ class Experiment(Top, frozen=True, dict=True):
     def roles(self) -> Roles:
         """The roles of this configuration's keys. The keys that a user's class adds have that of their table."""
         roles = Roles({**declared(Experiment), **self.kind.roles})
-        roles["data.fewest_rows"] = Declaration(Role.EXECUTION, Hashed.NOWHERE)
+        # It changes the coordinates of a new run, and a checkpoint has its own. Up to 0.17.0 no digest had it.
+        is_hashed = self.objective in (problems.AUTO, POOLED) and self.data.get("fewest_rows") != sites.FEWEST_ROWS
+        roles["data.fewest_rows"] = Declaration(Role.EXECUTION, Hashed.IN_DIGEST if is_hashed else Hashed.NOWHERE)
         roles["data.encoding"] = Declaration(Role.EXECUTION, Hashed.IN_DIGEST)  # A stopped run may name it later.
         if "name" in self.algorithm:
             roles |= declared(algorithms.load(self.algorithm["name"]), "algorithm.")

@@ -90,7 +90,8 @@ def warnings(data: Data, problem: Problem, ranks: Ranks) -> list[str]:
 
 def _can_precondition(problem: Problem) -> bool:
     kinds = (Logistic, LeastSquares, Softmax)
-    return type(problem) in (*kinds, *map(sparse_models.KINDS.get, kinds)) and problem.nonsmooth_term is None
+    has_own_prox = problem.nonsmooth_term is not None and problem.nonsmooth_term.prox
+    return type(problem) in (*kinds, *map(sparse_models.KINDS.get, kinds)) and not has_own_prox
 
 
 def _columns(X: Any, ranks: Ranks, is_private: bool) -> Columns:

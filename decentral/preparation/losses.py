@@ -69,12 +69,15 @@ def _on_data(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readi
     asked = problems.preconditioning_of(e.problem)
     if asked == AUTO and reading.is_continued:  # The state is in the coordinates with which the run began.
         asked = reading.coordinates is not None
+    if asked == AUTO and objective.keeps_coordinates(e) and not objective.given_step(e):
+        asked = False
     if asked is not True:
         plain = _with_precondition(e, False)
         problem = ranks.together(lambda: data.problem(plain, own))
         warnings = feature_scales.warnings(data, problem, ranks)
         if asked is False or not (warnings or preconditioning.would_help(e, data, own, ranks)):
             return Losses(data, problem, plain.problem, warnings)
+        objective.check_given_step(e)
         del problem
     e = _with_precondition(e, True)
     data = preconditioning.applied(e, data, own, ranks, reading)

@@ -8,10 +8,12 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import problems
+from decentral.algorithms.choice import Source
 from decentral.data import files, site_paths
 from decentral.data.dataset import FREE, PENALIZED
 from decentral.data.rank_samples import is_per_rank
-from decentral.experiment import Experiment, own_data
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment, own_data, written
 from decentral.experiment.assembly import Data
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT, POOLED, adopt_essence
 from decentral.experiment.site_files import SiteTable
@@ -24,15 +26,13 @@ from decentral.registry import named
 
 
 def for_source(e: Experiment, source: Any, graph: Graph, ranks: Ranks) -> Experiment:
-    """Settle the objective, and give a given step size the coordinates that it was chosen for. COLLECTIVE."""
+    """Settle the objective, if only the source of the data tells it. COLLECTIVE."""
     if e.objective == BENCHMARK:
         return e
     if e.kind.is_task:
         return for_task(e, source)
     if e.objective == BY_FORMAT and _is_libsvm(e, graph, ranks):
         return _in_same_folder(own_data.as_benchmark(e), e)
-    if keeps_coordinates(e):
-        return with_problem(e, e.problem | {PRECONDITION: False})
     return e
 
 
@@ -46,12 +46,35 @@ def for_task(e: Experiment, task: Any) -> Experiment:
 
 
 def keeps_coordinates(e: Experiment) -> bool:
-    """Whether problem.precondition is "auto" beside a step size that is given, and so suits the original coordinates."""
+    """Whether problem.precondition is "auto" beside a fixed step size, and so cannot turn itself on."""
     if problems.preconditioning_of(e.problem) != AUTO:
         return False
     method, estimator = e.method()
     step_sizes = (getattr(method, "step_size", None), getattr(estimator, "step_size", AUTO))
     return bool(e.schedule.a) or any(step_size != AUTO for step_size in step_sizes)
+
+
+def check_given_step(e: Experiment) -> None:
+    """Refuse a given step size on ill-conditioned columns. Nothing tells in which coordinates it was found."""
+    if key := given_step(e):
+        raise ConfigError(
+            f"{key} is given, and the columns are ill-conditioned, so it matters for which coordinates it is meant. "
+            "Set problem.precondition = true for the value of a run that had it, as an automatic run on these data has. "
+            "Set it to false for the columns as they are"
+        )
+
+
+def given_step(e: Experiment) -> str:
+    """Return the key with which the user has fixed the step size of a new run, or "". A class's default does not count."""
+    if e.objective == BY_FORMAT or e.gone:
+        return ""
+    if e.schedule.a:
+        return "schedule.a"
+    values = written.dotted(e.algorithm)
+    for key in ("step_size", "estimator.step_size"):
+        if values.get(key, AUTO) != AUTO and written.origin_of(e, key).source is not Source.DEFAULT:
+            return f"algorithm.{key}"
+    return ""
 
 
 def with_problem(e: Experiment, table: dict[str, Any]) -> Experiment:

@@ -204,7 +204,8 @@ def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twi
             total += np.rint(_products(own, mean, size, axes, basis) / sum(sizes) / GRID) * GRID
         return ranks.sum(total)
 
-    correlation = pooled_products(2 if features - _has_intercept(e) <= MOST_ROTATED else 1)
+    is_nonsmooth = problems.has_nonsmooth_term(e.problem)
+    correlation = pooled_products(2 if features - _has_intercept(e) <= MOST_ROTATED and not is_nonsmooth else 1)
 
     center = np.zeros(features)
     penalty = np.full(features, float(e.problem["l2"]))
@@ -213,12 +214,14 @@ def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twi
         penalty[-1] = 0.0
     hessian = _largest_curvature(e) * _second_moments(correlation, size, mean - center)
     _require_finite(hessian)
+    if is_nonsmooth:  # A constant column keeps its weight, which a box may force away from 0.
+        hessian[hessian + penalty == 0] = 1.0
     first = Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty).arrays()))
     if not look_twice or not first.is_rotated or first.directions == features:
         return first
 
     basis = ranks.share(lambda: magnified(hessian, penalty)[0]) * np.sqrt(_largest_curvature(e))
-    deviation = np.rint(np.diag(correlation)) * size
+    deviation = _varies(np.diag(correlation)) * size
     offset = (mean - center) @ basis
     measured = pooled_products(2, deviation[:, None] * basis) + np.outer(offset, offset)
     return Coordinates(**ranks.share(lambda: Coordinates.of(center, hessian, penalty, measured).arrays()))
@@ -249,8 +252,11 @@ def _products(rows: Rows, mean: Array, size: Array, axes: int, basis: Array | No
         group = rare_rows.group_of(rows.blocks, rows.fewest_rows)
     if group is not None:
         total += np.diag(group.squares / size**2)
+        unusual = group.unusual / size
         if basis is not None:
             total = basis.T @ total @ basis
+            unusual = unusual @ basis
+        total += unusual.T @ unusual
     first = 0
     for block, roots in rows.blocks(LEAST_BLOCK):
         if group is not None:
@@ -263,9 +269,14 @@ def _products(rows: Rows, mean: Array, size: Array, axes: int, basis: Array | No
     return total
 
 
+def _varies(correlations: Array) -> Array:
+    """The correlation of a column with itself is 0 if it is constant, and else 1, or at least 1/2 after `rare_rows`."""
+    return correlations > 0.25
+
+
 def _second_moments(correlation: Array, size: Array, offset: Array) -> Array:
-    """Undo the standardization of a matrix or its diagonal. The correlation of a column with itself is 0 if it is constant."""
+    """Undo the standardization of a matrix or its diagonal."""
     if correlation.ndim == 1:
-        return np.rint(correlation) * size**2 + offset**2
-    deviation = np.rint(np.diag(correlation)) * size
+        return _varies(correlation) * size**2 + offset**2
+    deviation = _varies(np.diag(correlation)) * size
     return correlation * np.outer(deviation, deviation) + np.outer(offset, offset)

@@ -348,10 +348,10 @@ def _use(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int) -> None
         setup.schedule = resolved.schedule
 
 
-def _variant_of_losses(e: Experiment) -> tuple[bool, ...]:
-    """Return what the method decides about the losses of a setting: their weights, and their coordinates."""
+def _variant_of_losses(e: Experiment) -> tuple[object, ...]:
+    """Return what decides the weights and the coordinates of the losses, besides the samples and [problem]."""
     can_weight = e.weights_by_samples and not checks.why_unweighted(e.method()[0])
-    return can_weight, objective.keeps_coordinates(e)
+    return can_weight, objective.keeps_coordinates(e), bool(objective.given_step(e)), e.data.get("fewest_rows")
 
 
 def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:

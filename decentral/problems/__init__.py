@@ -92,14 +92,19 @@ def _pop_precondition(name: str, term: nonsmooth.Nonsmooth | None, values: dict[
         raise ConfigError(
             f'problem.precondition works with the problems {", ".join(PRECONDITIONED)}, but the problem is "{name}": remove it'
         )
-    if value and term is not None:
-        raise ConfigError(f"problem.precondition rotates the weights, which would change {term}: remove one of them")
+    if value and term is not None and term.prox:
+        raise ConfigError(f"problem.precondition scales the weights, which would change {term}: remove one of them")
     return value
 
 
 def can_precondition(table: Mapping[str, Any]) -> bool:
     """Whether a resolved table [problem] allows the change of `coordinates`."""
-    return table["name"] in PRECONDITIONED and not table.keys() & nonsmooth.KEYS
+    return table["name"] in PRECONDITIONED and "prox" not in table
+
+
+def has_nonsmooth_term(table: Mapping[str, Any]) -> bool:
+    """Whether a resolved table [problem] of a built-in problem has one. Its `coordinates` then rotate nothing."""
+    return bool(table.keys() & nonsmooth.KEYS)
 
 
 def preconditioning_of(table: Mapping[str, Any]) -> Any:

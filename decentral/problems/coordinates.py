@@ -10,7 +10,8 @@ loss and P is the Hessian of the penalty. T is chosen such that
     Tᵀ H T = I,    Tᵀ P T is diagonal                                                              (2)
 
 The objective is therefore unchanged if each coordinate gets its own l2, the diagonal of TᵀPT. Only a free intercept
-allows m ≠ 0. With many features, T is diagonal, and only the diagonal of TᵀHT is 1.
+allows m ≠ 0. With many features, T is diagonal, and only the diagonal of TᵀHT is 1. So it is with `l1` or `box`, which
+then still apply to each coordinate alone.
 """
 
 from __future__ import annotations
@@ -80,6 +81,12 @@ class Coordinates:
     @property
     def is_rotated(self) -> bool:
         return self.basis.ndim == 2
+
+    @property
+    def scales(self) -> Array:
+        """The diagonal of a T that rotates nothing."""
+        assert not self.is_rotated
+        return self.basis
 
     @property
     def directions(self) -> int:

@@ -1,14 +1,17 @@
 """How the penalty of a linear model differs between its features.
 
 A model with p features has one row of p weights for each output. With ``data.intercept = "free"``, no penalty applies
-to the weights of the last feature. With ``problem.precondition``, each feature has its own l2.
+to the weights of the last feature. With ``problem.precondition``, each feature has its own l2, l1 and box.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
+import numpy as np
+
+from decentral import kernels
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Array
 
@@ -35,7 +38,9 @@ def ridge_gradient(problem: Any, x: Array) -> Array:
         return gradient
     by_output = x.reshape(*x.shape[:-1], -1, len(problem.l2_by_feature))
     gradient = (problem.l2_by_feature * by_output).reshape(x.shape)
-    return gradient.astype(x.dtype, copy=False)
+    if gradient.dtype != x.dtype:
+        gradient = gradient.astype(x.dtype)
+    return gradient
 
 
 def convexity_of_ridge(problem: Any) -> float:
@@ -75,3 +80,56 @@ class NonsmoothOfWeights(Nonsmooth):
         weights = self._weights(points)
         count, outputs, width = weights.shape
         return weights.reshape(count, outputs * width)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class ScaledNonsmooth(Nonsmooth):
+    """`l1` and `box` as functions of the coordinates v of a preconditioned run, in which a weight is w = s v.
+
+    Attributes:
+        scales: s for each entry of a model, shape (d,). It is 0 for a free intercept, which the term leaves out.
+    """
+
+    scales: Array
+    _arrays: dict[tuple[type, Any], list[Array]] = field(default_factory=dict, repr=False)
+
+    def apply(self, points: Array, step: float) -> Array:
+        scales, lower, upper = self._arrays_like(points)
+        if self.l1:
+            thresholds = step * self.l1 * scales
+            points = points - np.minimum(np.maximum(points, -thresholds), thresholds)
+        if self.box:
+            points = np.minimum(np.maximum(points, lower), upper)
+        return points
+
+    def value(self, points: Array) -> Array:
+        return super().value(points * self._arrays_like(points)[0])
+
+    def _arrays_like(self, points: Array) -> list[Array]:
+        """Return the scales, and the lower and upper bounds of v, with the type and on the device of `points`."""
+        kind = type(points), points.dtype
+        if kind not in self._arrays:
+            lower, upper = self.box or (-np.inf, np.inf)
+            bounds = self._bounds(lower, np.inf, points.dtype), self._bounds(upper, -np.inf, points.dtype)
+            arrays = [np.asarray(array, points.dtype) for array in (self.scales, *bounds)]
+            if not isinstance(points, np.ndarray):
+                device, _ = kernels.of(points)
+                arrays = [device.give(array) for array in arrays]
+            self._arrays[kind] = arrays
+        return self._arrays[kind]
+
+    def _bounds(self, bound: float, inward: float, dtype: Any) -> Array:
+        """Return a bound on each v. It is rounded inward, so that s v stays in the box."""
+        is_bounded = self.scales > 0
+        bounds = np.full(len(self.scales), -inward, dtype)
+        bounds[is_bounded] = bound / self.scales[is_bounded]
+        if 0 < abs(bound) < np.inf:
+            bounds[is_bounded] = np.nextafter(bounds[is_bounded], inward)
+        return bounds
+
+
+def in_coordinates(term: Nonsmooth, scales: Array, d: int, has_free_intercept: bool) -> ScaledNonsmooth:
+    """Return the term for models with d entries, in coordinates that multiply each feature by its entry of `scales`."""
+    if has_free_intercept:
+        scales = np.append(scales[:-1], 0.0)
+    return ScaledNonsmooth(**term.given(), scales=np.tile(scales, d // len(scales)))

@@ -52,6 +52,10 @@ class SparseCoordinates:
         return np.append(np.full(len(self.light), self.light_l2), self.block.l2)
 
     @property
+    def scales(self) -> Array:
+        return np.append(np.full(len(self.light), self.factor), self.block.scales)
+
+    @property
     def directions(self) -> int:
         return len(self.light) + self.block.directions
 

@@ -157,15 +157,30 @@ def test_diabetes_has_an_intercept():
         ([1, 1, 4], {}, False),
         ([1, 1, 9], {}, True),
         ([1e3, 1e3, 1e3], {"intercept": False}, True),
-        ([1, 1, 1e3], {"step_size": 1e-7}, False),
+        ([1, 1, 4], {"step_size": 1e-7}, False),
+        ([1, 1, 1e3], {"step_size": 1e-7, "precondition": False}, False),
+        ([1, 1, 1e3], {"step_size": 1e-7, "published": True}, False),
+        ([1, 1, 1e3], {"algorithm.factors": {"step_size": 0.5}}, True),
         ([1, 1, 1e3], {"precondition": False}, False),
         ([1, 1, 1e3], {"published": True}, False),
         ([1, 1, 1e3], {"published": True, "precondition": True}, True),
-        ([1, 1, 1e3], {"l1": 0.1}, False),
+        ([1, 1, 1e3], {"l1": 0.1}, True),
+        ([1, 1, 1], {"l1": 0.1}, False),
     ],
 )
 def test_ill_conditioned_columns_are_preconditioned_unless_that_is_ruled_out(factors, keys, is_preconditioned):
     assert ("preconditioned" in objective_of(data=(X * factors, SIGNS), **keys)) == is_preconditioned
+
+
+@pytest.mark.parametrize("factors", [[1, 1, 9], [1, 1, 1e3]])
+@pytest.mark.usefixtures("no_search")
+def test_a_given_step_size_on_such_columns_must_name_its_coordinates(factors):
+    keys = {"data": (X * factors, SIGNS), "graph": "ring:3", "algorithm": "nids", "rounds": 20}
+    first = decentral.run(keys)
+    keys["step_size"] = first.record["parameters"]["step_size"]
+    with pytest.raises(ConfigError, match="algorithm.step_size is given.* problem.precondition = true"):
+        decentral.run(keys)
+    np.testing.assert_array_equal(decentral.run(keys | {"precondition": True}).x, first.x)
 
 
 def test_tuning_stays_in_the_coordinates_of_the_untuned_run():

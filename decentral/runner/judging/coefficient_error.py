@@ -22,7 +22,7 @@ ACCURATE = 1e-3
 def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
     """Return a warning unless the bound shows that the mean of the final models x (n, d) is accurate. COLLECTIVE."""
     coordinates = setup.coordinates
-    if coordinates is None or setup.data is None or not setup.data.l2:
+    if coordinates is None or setup.data is None or not setup.data.l2 or setup.problem.nonsmooth_term is not None:
         return []
     columns = coordinates.features - has_free_intercept(experiment)
     if columns < setup.data.rows:  # The intercept counts among the unknowns.
