@@ -183,19 +183,19 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             "data": data,
             "problem": {"name": problem, "l2": penalty / total_weight, "precondition": True},
         }
-        objective = Objective(rows, keys, total_weight, ranks)
-        criterion = solver.Criterion(objective, float(self.tol), int(self.max_iter or MAX_ROUNDS))
+        objective = Objective(rows, keys, ranks)
+        goal = solver.goal_of(float(self.tol), int(self.max_iter or MAX_ROUNDS))
         if self.algorithm in (NEWTON, {"name": NEWTON}):
             outputs = 1
             if problem == "softmax":
                 outputs += max(ranks.all_gather(int(rows.y.max())))
-            solution = solver.by_newton(criterion, outputs)
+            solution = solver.by_newton(objective, goal, outputs)
         else:
             keys["algorithm"] = on_each(ranks, self._algorithm_table)
             keys["graph"] = self._graph_table(len(rows.y), ranks)
             keys["extrapolate"] = "auto"
             keys["seed"] = ranks.share(self._seed)
-            solution = solver.by_gossip(criterion, rows, keys, is_wide=rows.X.shape[1] >= count)
+            solution = solver.by_gossip(objective, goal, rows, keys, is_wide=rows.X.shape[1] >= count)
         solution = replace(solution, coef=solution.coef / deviations)
 
         self._set_attributes(share, solution.rounds)

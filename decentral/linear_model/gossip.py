@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import signal
 import tempfile
 from collections.abc import Iterator, Mapping
@@ -54,15 +53,14 @@ class CheckedSamples(DividedSamples):
 
 @dataclass(frozen=True)
 class Result:
-    """The mean (outputs, features) of the agents' final models, and the norm of the objective's gradient there."""
+    """The mean (outputs, features) of the agents' final models."""
 
     model: Array
     rounds: int
-    gradient_norm: float
 
 
 def run(rows: Rows, keys: dict[str, Any], fit: ForFit, tolerance: float, ranks: Ranks) -> Result:
-    """Run until the gradient norm is at most `tolerance`, and `fit` asks for no lower one. COLLECTIVE.
+    """Run until the gradient norm is at most `tolerance`. COLLECTIVE.
 
     `keys` are further arguments of `configure`.
     """
@@ -145,4 +143,4 @@ def _read_result(outcome: Outcome, has_intercept: bool) -> dict[str, Any]:
     if has_intercept:
         model = np.column_stack([model, np.atleast_1d(found.intercept)])
     rounds = sum(attempt.round or 0 for attempt in outcome.run_record.attempts)  # max_rounds limits this sum.
-    return vars(Result(model, rounds, math.sqrt(outcome.row[GRADIENT])))
+    return vars(Result(model, rounds))

@@ -1,12 +1,7 @@
-"""The objective of a fit on the rows of all ranks, with an all-reduce for each pass over the rows.
-
-It works in the coordinates of a preconditioned run, and converts the vectors instead of the rows.
-The ranks send gradients and Hessian-vector products. A rank's Hessian would reveal the row of a rare category.
-"""
+"""The objective of a fit. It reads the rows in place, and converts vectors to the coordinates of a preconditioned run."""
 
 from __future__ import annotations
 
-import math
 from typing import Any
 
 import numpy as np
@@ -14,87 +9,46 @@ import numpy as np
 from decentral.data import agreement, lazy, scratch, sparse
 from decentral.data.dataset import with_ones
 from decentral.experiment.from_python import configure
-from decentral.linear_model.losses import Loss
 from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import preconditioning
-from decentral.problems.reference import MAX_PRODUCTS, conjugate_gradients
+from decentral.problems.linear_models import LeastSquares, Logistic
+from decentral.problems.linear_objective import Block, LinearObjective, Sums
+from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
 from decentral.state import Array
 
-ROUNDING = 1e-14
-"""A gradient norm that is this small beside the model, or the root of the loss, is a rounding error."""
-RESIDUAL = 1e-4
-"""The share of the gradient that the Newton step of `error` may leave unexplained, if the table is whitened."""
 
+class Objective(LinearObjective):
+    """The objective for `keys` of `configure`, with models in the original coordinates. Its constructor is COLLECTIVE."""
 
-class Objective:
-    """The mean loss of all ranks plus the penalty, for `keys` of `configure`. Its methods are COLLECTIVE.
-
-    A point x is in the new coordinates. A model is a matrix (outputs, features) in the original ones.
-    """
-
-    def __init__(self, rows: Rows, keys: dict[str, Any], total_weight: float, ranks: Ranks):
-        self.has_intercept = bool(keys["data"]["intercept"])
-        self.l2 = float(keys["problem"]["l2"])
-        self.loss = Loss(rows, keys["problem"]["name"], self.has_intercept)
+    def __init__(self, rows: Rows, keys: dict[str, Any], ranks: Ranks):
+        has_intercept = bool(keys["data"]["intercept"])
         with scratch.in_memory():
-            self.coordinates = _coordinates(rows, keys, ranks)
-        self.total_weight = total_weight
-        self.ranks = ranks
+            coordinates = _coordinates(rows, keys, ranks)
+        problem = _empty_problem(keys["problem"]["name"])
+        y = rows.y
+        if problem.targets == "signs":
+            y = 2.0 * y - 1
+        sums = Sums(problem, Block(rows.X, y, rows.weights), has_intercept, ranks)
+        super().__init__(sums, coordinates, float(keys["problem"]["l2"]), has_intercept)
+        self.penalty = np.zeros(coordinates.features)
+        self.penalty[: sums.columns] = self.l2
 
-    def model(self, x: Array) -> Array:
-        return self.coordinates.to_original(x.reshape(-1, self.coordinates.features))
+    def new_gradient(self, gradient: Array) -> Array:
+        return _new_gradient(self.coordinates, gradient)
 
-    def value(self, x: Array) -> tuple[float, Array]:
-        """Return the objective and its gradient."""
-        loss, gradient = self.loss.at(self.model(x))
-        both = self._mean(np.append(_new_gradient(self.coordinates, gradient), loss))
-        of_penalty = self._of_penalty(x)
-        return both[-1] + x @ of_penalty / 2, both[:-1] + of_penalty
+    def from_new(self, step: Array) -> Array:
+        return self.coordinates.to_original(step)
 
-    def hessian_times(self, v: Array) -> Array:
-        """Multiply by the Hessian at the point of the last `value`."""
-        product = _new_gradient(self.coordinates, self.loss.hessian_times(self.model(v)))
-        total: Array = self._mean(product.ravel()) + self._of_penalty(v)
-        return total
+    def coefficients(self, model: Array) -> Array:
+        return model[:, : self.sums.columns]
 
-    def error(self, x: Array, gradient_norm: float, enough: float) -> float:
-        """Return the relative error of the coefficients at x, or a bound on it that is at most `enough`.
 
-        A small gradient proves little where the coordinates do not whiten the Hessian. The penalty gives the bound
-        ‖∇F(w)‖ / l2 for free. If that is too weak, the length of a Newton step estimates the error.
-        """
-        size = self._norm_of_coefficients(x)
-        least_l2 = np.sort(self.coordinates.l2)[int(self.has_intercept)]
-        sufficient = enough * size * math.sqrt(self.l2 * least_l2)
-        if self._agreed(gradient_norm <= sufficient):
-            return enough
-        value, gradient = self.value(x)
-        norm = float(np.linalg.norm(gradient))
-        noise = ROUNDING * max(float(np.linalg.norm(x)), math.sqrt(value))
-        if self._agreed(norm <= noise):
-            return 0.0
-        level = max(sufficient, noise) / 2
-        if self.coordinates.is_rotated or not self.l2:
-            level = max(level, RESIDUAL * norm)
-        step, _ = conjugate_gradients(self.hessian_times, gradient, self._agreed(level), MAX_PRODUCTS)
-        distance = self._norm_of_coefficients(step)
-        return self._agreed(distance / max(size, distance, np.finfo(float).tiny))
-
-    def _agreed(self, value: float) -> float:
-        """Processors may round differently, and all ranks must take the same branch."""
-        return float(self.ranks.share(lambda: float(value)))
-
-    def _norm_of_coefficients(self, x: Array) -> float:
-        return float(np.linalg.norm(self.model(x)[:, : self.loss.columns]))
-
-    def _mean(self, own: Array) -> Array:
-        return self.ranks.sum(own) / self.total_weight
-
-    def _of_penalty(self, x: Array) -> Array:
-        gradient: Array = self.coordinates.l2 * x.reshape(-1, self.coordinates.features)
-        return gradient.ravel()
+def _empty_problem(name: str) -> Any:
+    """Return a problem without agents, which has the loss. One with the rows might copy them."""
+    kinds = {kind.name: kind for kind in (LeastSquares, Logistic, Softmax)}
+    return kinds[name](np.zeros((0, 1)), np.zeros(0), np.zeros(1, np.int64))
 
 
 class QuickRows(preconditioning.Rows):

@@ -8,7 +8,7 @@ nonconvex-logistic     the same with r(x) = λ Σ_k x_k²/(1 + x_k²) in place o
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cache, cached_property
 from numbers import Real
 from typing import TYPE_CHECKING, ClassVar
 
@@ -28,6 +28,7 @@ from decentral.problems.base import (
     weighted,
 )
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
+from decentral.problems.expansion import Expansion
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
 from decentral.state import Agents, Array, Samples
@@ -171,6 +172,11 @@ class LinearModel(Problem):
         raise NotImplementedError
 
     largest_curvature: ClassVar[float] = 1.0
+
+    def expansion(self, t: Array, b: Array) -> Expansion:
+        """Return the derivatives of the loss at the scores t (S, 1), for the targets b (S,)."""
+        curvatures = cache(lambda: self.curvature(t, b[:, None]))
+        return Expansion(self.derivative(t, b[:, None]), curvatures, lambda step: curvatures() * step)
 
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
         derivatives = self._derivatives(x, index)

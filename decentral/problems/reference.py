@@ -1,19 +1,20 @@
 """The reference solver, which finds the optimum of F for the metric `gap`.
 
 It takes Newton steps with BFGS updates and a line search, or uses L-BFGS if d is large. Sparse problems and the data of sites
-use Newton-CG, which sends no Hessian. A problem with a nonsmooth term uses FISTA.
+use Newton-CG, which sends no Hessian. A problem with a nonsmooth term uses FISTA. Rank 0 runs the solver.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from decentral import logs
 from decentral.errors import ProblemError
+from decentral.problems import leader
 from decentral.problems.base import Problem
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.problems.pooled import objective
@@ -42,7 +43,7 @@ NOISE = 1e-8
 """Large columns that cancel can hide a relative decrease of this size in rounding errors. Then the gradient decides."""
 
 Value = Callable[[Array], tuple[float, Array]]
-HessianAt = Callable[[Array], Callable[[Array], Array]]
+Operator = Callable[[Array], Array]
 
 
 def optimum(
@@ -66,10 +67,14 @@ def optimum(
         both = hood.sum(np.concatenate((np.asarray(loss, np.float64), slope[0].astype(np.float64)))) / agents
         return float(both[0]), both[1:]
 
+    def hessian(x: Array) -> Array:
+        return hood.sum(problem.hessian(x)) / agents
+
+    ranks = leader.ranks_of(hood)
     x = np.zeros(problem.d) if start is None else start
     if term := getattr(problem, "nonsmooth_term", None):
         L = hood.sum(problem.constants()[0].sum(dtype=np.float64, keepdims=True))[0] / agents
-        x = _fista(value, term, L, x, tolerance)
+        x = leader.led(ranks, [value], partial(_fista, term=term, L=L, x=x, tolerance=tolerance))
         return x, value(x)[0] + float(term.value(x[None])[0])
     operator = getattr(problem, "hessian_operator", None)
     most_products = MAX_PRODUCTS
@@ -77,39 +82,54 @@ def optimum(
         operator = partial(_formed_operator, problem)
         most_products *= 10  # They need no pass over the data.
     if operator is not None:
-
-        def hessian_at(point: Array) -> Callable[[Array], Array]:
-            times = operator(point)
-            return lambda v: hood.sum(times(v)) / agents
-
-        return _newton_cg(value, hessian_at, x, tolerance, most_products)
+        products = Products(operator, hood)
+        solve = partial(_newton_cg, x=x, tolerance=tolerance, most_products=most_products)
+        return leader.led(ranks, [value, products.move_to, products.times], solve)
     if problem.d > NEWTON_LIMIT:
-        from scipy.optimize import minimize
+        return leader.led(ranks, [value], partial(_l_bfgs, x=x))
+    return leader.led(ranks, [value, hessian], partial(_dense_newton, label=problem.label, x=x, tolerance=tolerance))
 
-        found = minimize(value, x, jac=True, method="L-BFGS-B", options={"maxiter": 5000, "ftol": 1e-16, "gtol": 1e-10})
-        if found.status == ITERATION_LIMIT:
-            _warn_of_limit(found.jac)
-        return found.x, float(found.fun)
-    return _dense_newton(value, problem, hood, x, tolerance)
+
+class Products:
+    """The products of the Hessian of F with vectors, at the point of the last `move_to`."""
+
+    def __init__(self, operator: Callable[[Array], Operator], hood: Neighborhood):
+        self.operator = operator
+        self.hood = hood
+
+    def move_to(self, point: Array) -> None:
+        self._own_times = self.operator(point)
+
+    def times(self, v: Array) -> Array:
+        """COLLECTIVE."""
+        return self.hood.sum(self._own_times(v)) / float(self.hood.graph.n_agents)
+
+
+def _l_bfgs(value: Value, x: Array) -> tuple[Array, float]:
+    from scipy.optimize import minimize
+
+    found = minimize(value, x, jac=True, method="L-BFGS-B", options={"maxiter": 5000, "ftol": 1e-16, "gtol": 1e-10})
+    if found.status == ITERATION_LIMIT:
+        _warn_of_limit(found.jac)
+    return found.x, float(found.fun)
 
 
 def _dense_newton(
-    value: Value, problem: Problem, hood: Neighborhood, x: Array, tolerance: float
+    value: Value, hessian: Callable[[Array], Array], label: str, x: Array, tolerance: float
 ) -> tuple[Array, float]:
     """Minimize by Newton's method with the sum of the ranks' Hessians. Return the minimizer and its value."""
-    agents = float(hood.graph.n_agents)
     f, g = value(x)
     H = None  # It is recomputed only when BFGS updates no longer give fast progress.
     for _ in range(100):
         if np.linalg.norm(g) <= tolerance:
             break
         if H is None:
-            H = hood.sum(problem.hessian(x)) / agents + 1e-14 * np.eye(problem.d)
+            H = hessian(x) + 1e-14 * np.eye(len(x))
         try:
             step = np.linalg.solve(H, g)
         except np.linalg.LinAlgError:
             raise ProblemError(
-                f"the optimal value F* of {problem.label} cannot be computed, because the Hessian is singular: "
+                f"the optimal value F* of {label} cannot be computed, because the Hessian is singular: "
                 'x* is not unique. Give problem.l2 above 0, or remove "gap" and "distance_sq" from record.metrics and target'
             ) from None
         slope, t = float(g @ step), 1.0
@@ -183,49 +203,25 @@ def _warn_of_limit(gradient: Array) -> None:
     )
 
 
-class Iterate(NamedTuple):
-    """A point of Newton's method, and the Hessian-vector products that it has taken so far."""
-
-    x: Array
-    value: float
-    gradient_norm: float
-    products: int
-
-
 def _newton_cg(
-    value: Value, hessian_at: HessianAt, x: Array, tolerance: float, most_products: int
+    value: Value, move_to: Callable[[Array], None], times: Operator, x: Array, tolerance: float, most_products: int
 ) -> tuple[Array, float]:
-    """Raises ProblemError if it does not converge."""
-    for point in newton_steps(value, hessian_at, x, tolerance):
-        if point.gradient_norm <= tolerance:
-            break
-        if point.products >= most_products:
-            raise ProblemError(
-                f"the optimal value F* was not found in {most_products:,} products with its Hessian: give a larger problem.l2, "
-                'scale the data, or remove "gap" from record.metrics and target'
-            )
-    return point.x, point.value
+    """Minimize by Algorithm 7.1 of Nocedal, Wright. Numerical optimization. 2006.
 
-
-def newton_steps(value: Value, hessian_at: HessianAt, x: Array, tolerance: float) -> Iterator[Iterate]:
-    """Yield x and the iterates of Newton-CG, until rounding prevents further progress.
-
-    It is Algorithm 7.1 of Nocedal, Wright. Numerical optimization. 2006.
-
-    Args:
-        value: Returns the objective and its gradient at a point.
-        hessian_at: Returns the product with the Hessian at a point. That is always the last one that `value` got.
-        tolerance: The gradient norm that the caller wants. No step is solved much more exactly, until it is reached.
+    It ends early if rounding prevents further progress, and raises ProblemError if it does not converge.
     """
     f, g = value(x)
     first = norm = float(np.linalg.norm(g))
     products = 0
-    yield Iterate(x, f, norm, products)
-    while norm > 0:
-        level = min(0.1, (norm / first) ** 0.5) * norm
-        if norm > tolerance:
-            level = max(level, tolerance / 2)
-        step, used = conjugate_gradients(hessian_at(x), g, level, MAX_PRODUCTS)
+    while norm > tolerance:
+        if products >= most_products:
+            raise ProblemError(
+                f"the optimal value F* was not found in {most_products:,} products with its Hessian: give a larger problem.l2, "
+                'scale the data, or remove "gap" from record.metrics and target'
+            )
+        level = max(min(0.1, (norm / first) ** 0.5) * norm, tolerance / 2)
+        move_to(x)
+        step, used = conjugate_gradients(times, g, level, MAX_PRODUCTS)
         products += used
         slope, t = float(g @ step), 1.0
         while True:
@@ -237,24 +233,33 @@ def newton_steps(value: Value, hessian_at: HessianAt, x: Array, tolerance: float
                 break
             t /= 2
         if not np.isfinite(f_new) or ((rounding or t < 1e-8) and not has_halved):
-            return
+            break
         x, f, g = x - t * step, f_new, g_new
         norm = float(np.linalg.norm(g))
-        yield Iterate(x, f, norm, products)
+    return x, f
 
 
-def conjugate_gradients(times: Callable[[Array], Array], b: Array, level: float, most: int) -> tuple[Array, int]:
-    """Solve H s = b to a residual norm of `level`, in at most `most` products with H. Return s and their number."""
-    s, residual, direction, square = np.zeros_like(b), b.copy(), b.copy(), b @ b
+def conjugate_gradients(
+    times: Operator, b: Array, level: float, most: int, precondition: Operator = np.asarray
+) -> tuple[Array, int]:
+    """Solve H s = b in at most `most` products with H. Return s and their number.
+
+    `precondition` multiplies by an approximate inverse M of H. The residual r ends at √(rᵀM r) ≤ `level`.
+    """
+    s = np.zeros_like(b)
+    residual = b.copy()
+    direction = precondition(b).copy()
+    square = b @ precondition(b)
     for used in range(1, most + 1):
         product = times(direction)
         if not (curvature := direction @ product) > 0:
-            return (s if used > 1 else b), used
+            return (s if used > 1 else direction), used
         s += square / curvature * direction
         residual -= square / curvature * product
-        square, before = residual @ residual, square
+        preconditioned = precondition(residual)
+        square, before = residual @ preconditioned, square
         if square <= level**2:
             return s, used
         direction *= square / before
-        direction += residual
+        direction += preconditioned
     return s, most

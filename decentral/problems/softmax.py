@@ -14,6 +14,7 @@ from decentral.errors import ProblemError
 from decentral.kernels.csr import squared_norms
 from decentral.problems.base import Problem, largest_eigenvalue, rows_of, samples_of, sizes_of, softmax, weighted
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
+from decentral.problems.expansion import Expansion
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
 from decentral.state import Agents, Array, Samples
@@ -30,6 +31,23 @@ PART = 1 << 20
 def _by_agent(rows: Array, agents: slice) -> Array:
     """Reshape the rows (S, k) of agents with equally many samples to (agents, samples, k)."""
     return rows.reshape(agents.stop - agents.start, -1, rows.shape[1])
+
+
+def _to_probabilities(t: Array) -> None:
+    t -= t.max(axis=-1, keepdims=True)
+    np.exp(t, out=t)
+    t /= t.sum(axis=-1, keepdims=True)
+
+
+def _errors_of(t: Array, labels: Array) -> Array:
+    """Overwrite the logits t (..., classes) on the host with softmax(t) − one-hot(labels), and return them."""
+    if kernels.c is not None:
+        kernels.c.softmax_errors(t.reshape(-1, t.shape[-1]), labels.astype(t.dtype, copy=False).reshape(-1))
+        return t
+    _to_probabilities(t)
+    places = labels.astype(np.int64)[..., None]
+    np.put_along_axis(t, places, np.take_along_axis(t, places, -1) - 1, -1)
+    return t
 
 
 @dataclass(eq=False)
@@ -125,20 +143,35 @@ class Softmax(Problem):
 
     def _error(self, t: Array, at: Any = slice(None)) -> Array:
         """Overwrite the logits t (..., classes) of the samples `at` with softmax(t) − one-hot(y), and return them."""
-        if kernels.c is not None and self._one_hot is None:
-            kernels.c.softmax_errors(
-                t.reshape(-1, self.classes), self._labels[at].astype(t.dtype, copy=False).reshape(-1)
-            )
-            return t
-        t -= t.max(axis=-1, keepdims=True)
-        np.exp(t, out=t)
-        t /= t.sum(axis=-1, keepdims=True)
-        if self._one_hot is not None:
-            t -= self._one_hot[at]
-            return t
-        y = self.y[at]
-        np.put_along_axis(t, y[..., None], np.take_along_axis(t, y[..., None], -1) - 1, -1)
+        if self._one_hot is None:
+            return _errors_of(t, self._labels[at])
+        _to_probabilities(t)
+        t -= self._one_hot[at]
         return t
+
+    def expansion(self, t: Array, y: Array) -> Expansion:
+        """Return the derivatives of the loss at the logits t (S, classes), which it may overwrite, for the classes y (S,)."""
+        labels = y * len(y) + np.arange(len(y))  # the places in a transposed array
+        slopes = np.asfortranarray(_errors_of(np.ascontiguousarray(t), y))  # Sums over the classes are then fast.
+        slopes.T.put(labels, 0)  # 1 − p has no digits left if p is near 1, but the sum of the other classes has.
+        others = slopes.sum(axis=1)
+        probabilities = slopes.copy(order="F")
+        probabilities.T.put(labels, np.maximum(1 - others, 0))
+        slopes.T.put(labels, -others)
+
+        def curvatures() -> Array:
+            diagonal: Array = probabilities * (1 - probabilities)
+            diagonal.T.put(labels, probabilities.T.take(labels) * others)
+            return diagonal
+
+        def change(step: Array) -> Array:
+            step = np.asfortranarray(step)
+            step -= step.T.take(labels)[:, None]
+            step -= np.einsum("sc,sc->s", probabilities, step)[:, None]
+            step *= probabilities
+            return step
+
+        return Expansion(slopes, curvatures, change)
 
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
         errors = self._errors(x, index)

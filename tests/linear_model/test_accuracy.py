@@ -8,6 +8,7 @@ from sklearn.datasets import load_digits
 from sklearn.exceptions import ConvergenceWarning
 
 from decentral.linear_model import LogisticRegression, Ridge
+from tests.support import hard_tables
 
 both_algorithms = pytest.mark.parametrize("algorithm", ["lt-admm-cc", "newton"])
 
@@ -63,11 +64,37 @@ def test_repeated_rows_do_not_hide_that_a_table_is_wide(algorithm, monkeypatch):
     assert error_of(model.coef_, exact_ridge(X.toarray(), y)) < 0.05  # what this tol promises
 
 
-def test_inaccurate_coefficients_are_reported_at_max_iter(monkeypatch):
+@both_algorithms
+def test_an_inaccurate_model_is_reported_at_max_iter(algorithm):
+    case = hard_tables.drawn(0)
+    with pytest.warns(ConvergenceWarning, match="after 10 rounds: .*Increase max_iter"):
+        LogisticRegression(algorithm=algorithm, tol=1e-2, max_iter=10).fit(case.X, case.y)
+
+
+@pytest.mark.parametrize(("algorithm", "count"), [("lt-admm-cc", 8), ("newton", 24)])
+def test_far_values_rare_classes_separable_classes_and_mixed_units(algorithm, count):
+    for case in map(hard_tables.drawn, range(count)):
+        model = LogisticRegression(C=case.C, algorithm=algorithm, max_iter=200).fit(case.X, case.y, case.weights)
+        assert max(hard_tables.errors(model, case)) < 5e-4
+
+
+@pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
+@pytest.mark.parametrize(("code", "tol"), [(99_999_999, 1e-7), (99_999_999, 1e-4), (1e15, 1e-7)])
+def test_one_far_value_does_not_drop_its_column(stored, code, tol, monkeypatch):
     monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
-    X, y = repeated_wide_table(unit=100)
-    with pytest.warns(ConvergenceWarning, match="after 1500 rounds: the coefficients are about .*Increase max_iter"):
-        Ridge(tol=1e-5, max_iter=1500).fit(X, y)
+    rng = np.random.default_rng(1)
+    X = rng.normal(size=(300, 3))
+    y = X[:, 0] + X[:, 1] > rng.logistic(size=300)
+    X[0, 0], y[0] = code, True  # The row is then fitted perfectly, and has no effect.
+    right = peer.LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(X[1:], y[1:])
+    model = LogisticRegression(algorithm="newton", tol=tol).fit(stored(X), y)
+    assert error_of(model.coef_, right.coef_) < 1e-2
+
+
+def test_separable_classes_without_a_penalty_give_a_warning():
+    X = np.random.default_rng(0).normal(size=(40, 2))
+    with pytest.warns(ConvergenceWarning, match="separable classes may have none. Strengthen the penalty"):
+        LogisticRegression(C=np.inf, algorithm="newton").fit(X, X[:, 0] > 0)
 
 
 @both_algorithms

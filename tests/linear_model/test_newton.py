@@ -29,6 +29,7 @@ def test_drawn_tables_take_few_steps(seed):
 def test_weighted_rows_in_several_blocks(stored, classes, monkeypatch):
     monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
     monkeypatch.setattr("decentral.data.lazy.BLOCK", 1000)
+    monkeypatch.setattr("decentral.problems.linear_objective.BLOCK", 1000)
     monkeypatch.setattr("decentral.data.lazy.SMALL", 1000)
     rng = np.random.default_rng(0)
     X = rng.normal(size=(700, 30)) * (rng.random((700, 30)) < 0.1) * np.logspace(0, 3, 30)

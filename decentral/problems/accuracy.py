@@ -1,0 +1,274 @@
+"""Decide whether a linear model is at its optimum, and take it there by Newton's method.
+
+A small gradient proves little, because a far value or a separable class can make the loss almost flat in some direction.
+So a Newton step estimates the error. It is measured on the coefficients, and on the scores of the samples, which do not
+depend on the units of the columns. The estimate counts only if the step is too short to change any sample's curvature.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from decentral.problems import leader
+from decentral.problems.linear_objective import LinearObjective
+from decentral.problems.reference import MAX_PRODUCTS, conjugate_gradients
+from decentral.state import Array
+
+ACCURACY = 5e-4
+"""The relative error of the coefficients and of the scores that is accepted."""
+MARGIN = 0.2
+"""A run that must go on aims at this share of the accepted error, because the slowest directions converge last."""
+TRUSTED = 0.3
+"""The change of a sample's log-odds up to which its curvature counts as constant."""
+ROUNDING = 1e-14
+"""A gradient norm or a relative change of the scores that is this small is a rounding error."""
+RESIDUAL = 1e-4
+"""The share of the gradient that the step of a check may leave unexplained, if the coordinates whiten the Hessian."""
+FINE_RESIDUAL = 1e-7
+"""That share if they do not."""
+FLATTER = 100.0
+"""A column is rescaled if the loss curves this many times less along it than the coordinates assume."""
+VANISHED = 1e-50
+"""With so little of that curvature left, a coefficient is on its way to infinity."""
+STEEP = 0.3
+"""The line search goes farther while the objective falls at this share of its first slope."""
+OVERSHOOT = 0.1
+"""It goes back while the objective rises at this share."""
+MOST_TRIALS = 120
+PATIENCE = 40
+"""Newton's method has stalled after so many steps that have not halved the least gradient norm."""
+
+Operation = Callable[[Array], Array]
+
+
+class Minimum(NamedTuple):
+    """Where Newton's method has ended. `error` is infinite if it is unknown."""
+
+    model: Array
+    steps: int
+    gradient_norm: float
+    error: float
+
+
+@dataclass(frozen=True)
+class Goal:
+    """The gradient norm in the new coordinates and the error at which Newton's method ends, unless its steps are used up."""
+
+    tolerance: float
+    accuracy: float
+    most_steps: int
+
+
+def minimize(objective: LinearObjective, start: Array, goal: Goal) -> Minimum:
+    """Take Newton-CG steps from rank 0's model `start`. COLLECTIVE."""
+    sums = objective.sums
+
+    def solve(*operations: Operation) -> Any:
+        with np.errstate(over="ignore", invalid="ignore"):
+            return tuple(Newton(objective, goal, *operations).minimize(start))
+
+    return Minimum(*leader.led(sums.ranks, [sums.gradient, sums.hessian_times, sums.moments, sums.reach], solve))
+
+
+def error_of(objective: LinearObjective, x: Array) -> float:
+    """Return the error of the model x (d,), or `ACCURACY` if a bound shows that it is smaller. COLLECTIVE."""
+    model = x.astype(np.float64).reshape(-1, objective.coordinates.features)
+    return minimize(objective, model, Goal(math.inf, ACCURACY, most_steps=0)).error
+
+
+def lower_target(objective: LinearObjective, x: Array, squared_norm: float) -> float | None:
+    """Return the squared gradient norm to which a run should go on from x, or None if it should end. COLLECTIVE."""
+    error = error_of(objective, x)
+    norm = math.sqrt(squared_norm)
+    if error <= ACCURACY or norm <= ROUNDING:
+        return None
+    return max(norm * MARGIN * ACCURACY / min(error, 1.0), ROUNDING / 2) ** 2
+
+
+@dataclass
+class Newton:
+    """Newton's method on rank 0. Its operations are the methods of `Sums`.
+
+    It needs no value of the loss, whose rounding would hide the progress on separable classes.
+    """
+
+    objective: LinearObjective
+    goal: Goal
+    loss_gradient: Operation
+    loss_hessian_times: Operation
+    moments: Operation
+    reach: Operation
+
+    def minimize(self, model: Array) -> Minimum:
+        goal = self.goal
+        gradient = self._gradient(model)
+        norm = first_norm = least_norm = self._norm(gradient)
+        is_due = norm <= goal.tolerance
+        is_hard = False  # Whether a small gradient has proved misleading.
+        steps = last_progress = 0
+        while True:
+            error = math.inf
+            if norm <= min(goal.tolerance, self._sufficient_norm(model)):
+                return Minimum(model, steps, norm, goal.accuracy)
+            scaling = None
+            if is_due or is_hard:
+                scaling = self._scaling(model, norm)
+            if scaling is not None and scaling.has_vanished:
+                return Minimum(model, steps, norm, error)
+
+            share = 0.1
+            if is_due:
+                is_whitened = self.objective.coordinates.is_rotated and scaling is None
+                share = RESIDUAL if is_whitened else FINE_RESIDUAL
+            elif not is_hard:
+                share = min(share, math.sqrt(norm / first_norm))
+            step, is_solved = self._step(model, gradient, share, scaling)
+            if is_due and is_solved:
+                error = self._error(model, step)
+            if error <= goal.accuracy:
+                return Minimum(model - step, steps, norm, error)
+            is_hard = is_hard or is_due
+
+            found = None
+            if steps < goal.most_steps and steps - last_progress < PATIENCE:
+                found = self._line_search(model, gradient, step)
+            if found is None and is_due:
+                return Minimum(model, steps, norm, error)
+            if found is None:
+                if steps == goal.most_steps:
+                    return Minimum(model, steps, norm, error)
+                gradient = self._gradient(model)
+                is_due = True
+                continue
+
+            steps += 1
+            model, gradient = found
+            earlier_norm, norm = norm, self._norm(gradient)
+            if norm < least_norm / 2:
+                least_norm = norm
+                last_progress = steps
+            is_due = norm <= goal.tolerance
+            is_slow = norm > earlier_norm / 2  # Rounding may keep the norm above the tolerance.
+            if is_hard or (is_slow and not is_due):
+                is_due = (is_due or is_slow) and self._error(model, step) <= goal.accuracy
+
+    def _gradient(self, model: Array) -> Array:
+        gradient: Array = self.loss_gradient(model) + self.objective.penalty * model
+        return gradient
+
+    def _norm(self, gradient: Array) -> float:
+        return float(np.linalg.norm(self.objective.new_gradient(gradient)))
+
+    def _sufficient_norm(self, model: Array) -> float:
+        """Return the gradient norm below which the curvature of the penalty alone proves a model accurate."""
+        objective = self.objective
+        least_l2 = np.sort(objective.coordinates.l2)[int(objective.has_free_intercept)]
+        for_coefficients = np.linalg.norm(objective.coefficients(model)) * math.sqrt(objective.l2 * least_l2)
+        for_scores = objective.sums.unit * least_l2
+        return self.goal.accuracy * float(min(for_coefficients, for_scores))
+
+    def _scaling(self, model: Array, norm: float) -> Scaling | None:
+        """Return the scaling of the columns along which the loss is flatter than the coordinates assume, if there are any."""
+        if not self.objective.sums.is_curved or self._sufficient_norm(model) > RESIDUAL * norm:
+            return None
+        scaling = Scaling(self.moments(model), self.objective)
+        return scaling if scaling.factors.any() else None
+
+    def _step(self, model: Array, gradient: Array, share: float, scaling: Scaling | None) -> tuple[Array, bool]:
+        """Return the Newton step that leaves this share of the gradient unexplained, and whether it was found."""
+        objective = self.objective
+
+        def hessian_times(flat: Array) -> Array:
+            direction = flat.reshape(model.shape)
+            product: Array = self.loss_hessian_times(direction) + objective.penalty * direction
+            return product.ravel()
+
+        def precondition(flat: Array) -> Array:
+            residual = _without_common_shift(flat.reshape(model.shape))
+            direction = objective.from_new(objective.new_gradient(residual))
+            if scaling is not None:
+                direction = direction + scaling.times(residual)
+            return _without_common_shift(direction).ravel()
+
+        right_side = gradient.ravel()
+        level = share * math.sqrt(max(right_side @ precondition(right_side), 0.0))
+        level = max(level, min(self.goal.tolerance, self._sufficient_norm(model)) / 2)
+        if share > RESIDUAL and self._norm(gradient) > self.goal.tolerance:
+            level = max(level, self.goal.tolerance / 20)
+        most = min(MAX_PRODUCTS, 100 + 50 * model.size)
+        step, products = conjugate_gradients(hessian_times, right_side, level, most, precondition)
+        return step.reshape(model.shape), products < most
+
+    def _error(self, model: Array, step: Array) -> float:
+        """Return the relative error that a Newton step indicates, or infinity if the step is too long to tell."""
+        of_scores, of_log_odds = self.reach(step)
+        if not of_log_odds <= TRUSTED or not math.isfinite(of_scores):
+            return math.inf
+        if of_scores <= ROUNDING:
+            return 0.0
+        distance = np.linalg.norm(self.objective.coefficients(step))
+        size = np.linalg.norm(self.objective.coefficients(model))
+        return float(max(of_scores, distance / max(size, distance, np.finfo(float).tiny)))
+
+    def _line_search(self, model: Array, gradient: Array, step: Array) -> tuple[Array, Array] | None:
+        """Return a model near the minimum along the step and its gradient, or None if rounding hides the minimum."""
+        first_descent = np.vdot(gradient, step)
+        if not first_descent > 0:
+            return None
+        too_short, too_long, length = 0.0, math.inf, 1.0
+        for _ in range(MOST_TRIALS):
+            candidate = model - length * step
+            gradient = self._gradient(candidate)
+            descent = np.vdot(gradient, step) / first_descent
+            if -OVERSHOOT <= descent <= STEEP:
+                return candidate, gradient
+            if descent > STEEP:
+                too_short = length
+            else:
+                too_long = length
+            length = min(2 * length, (too_short + too_long) / 2)
+            if length in (too_short, too_long):
+                break
+        return None
+
+
+class Scaling:
+    """What the inverse of the Hessian's diagonal adds to the preconditioner of the coordinates.
+
+    Attributes:
+        center: The mean of each column under the curvatures of each output, or 0 without an intercept.
+        factors: The added inverse curvatures, shape (outputs, features).
+        has_vanished: Whether the loss has no curvature left along some column.
+    """
+
+    def __init__(self, moments: Array, objective: LinearObjective):
+        sums, squares = moments
+        center = np.zeros_like(sums)
+        if objective.sums.adds_intercept:
+            np.divide(sums[:, :-1], sums[:, -1:], out=center[:, :-1], where=sums[:, -1:] > 0)
+        variances = np.maximum(squares - center * sums, 1e-12 * squares)  # The difference has no more digits.
+        assumed = objective.sums.problem.largest_curvature * variances[-1] + objective.penalty
+        is_used = assumed > 0
+        assumed[~is_used] = 1.0
+        shares = np.where(is_used, (variances[:-1] + objective.penalty) / assumed, 1.0)
+        self.center = center[:-1]
+        self.factors = np.maximum(1 / np.maximum(shares, VANISHED) - FLATTER, 0) / assumed
+        self.has_vanished = bool((shares < VANISHED).any())
+
+    def times(self, gradient: Array) -> Array:
+        step: Array = self.factors * (gradient - self.center * gradient[:, -1:])
+        step[:, -1] -= (self.center * step).sum(axis=1)
+        return step
+
+
+def _without_common_shift(model: Array) -> Array:
+    """A shift of all classes changes no probability, and the optimum has none."""
+    if len(model) == 1:
+        return model
+    centered: Array = model - model.mean(axis=0)
+    return centered

@@ -1,0 +1,188 @@
+"""The objective of a linear or softmax model on the samples of all ranks, with an all-reduce for each pass over them.
+
+The ranks send gradients, Hessian-vector products and the Hessian's diagonal. A rank's whole Hessian would reveal the
+sample of a rare category. A model is a matrix (outputs, features).
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+
+from decentral.kernels.csr import is_sparse
+from decentral.neighborhood.ranks import Ranks
+from decentral.problems import leader
+from decentral.problems.coordinates import LEAST_BLOCK
+from decentral.problems.expansion import Expansion
+from decentral.problems.sparse_coordinates import AnyCoordinates
+from decentral.state import Array
+
+if TYPE_CHECKING:
+    from decentral.neighborhood import Neighborhood
+
+BLOCK = 1 << 17
+"""Dense samples are read in blocks of this many entries, which stay in the cache."""
+SATURATED = 100.0
+"""Beyond these log-odds, a sample adds no curvature that matters."""
+
+
+class Block(NamedTuple):
+    """Some samples, with targets as the problem has them. `weights` is None if all count alike."""
+
+    X: Any
+    y: Array
+    weights: Array | None
+
+    def weighted(self, values: Array) -> Array:
+        if self.weights is None:
+            return values
+        return values * self.weights[:, None]
+
+
+class Sums:
+    """The passes over the samples. The public methods are COLLECTIVE, and all but `gradient` refer to its last model.
+
+    Args:
+        problem: It has the loss, as its method `expansion`.
+        adds_intercept: Whether the last feature is a column of ones that the samples lack.
+    """
+
+    def __init__(self, problem: Any, samples: Block, adds_intercept: bool, ranks: Ranks):
+        self.problem = problem
+        self.adds_intercept = adds_intercept
+        self.ranks = ranks
+        self.columns = samples.X.shape[1]
+        self.blocks = _blocks(samples)
+        own_weight = len(samples.y) if samples.weights is None else samples.weights.sum()
+        self.total_weight, squares = ranks.sum(np.array([own_weight, _target_squares(samples)], np.float64))
+        self.is_curved = problem.targets != "numbers"
+        self.unit = 1.0
+        """A score that is smaller than this is compared with it."""
+        if not self.is_curved and squares:
+            self.unit = math.sqrt(squares / self.total_weight)
+        self._model = np.zeros(0)
+        self._expansions: list[Expansion] = []
+
+    def gradient(self, model: Array) -> Array:
+        """Return the gradient of the mean loss."""
+        self._model = model
+        self._expansions = []
+        total = np.zeros_like(model)
+        for block in self.blocks:
+            expansion = self.problem.expansion(self._scores(model, block), block.y)
+            self._add(total, block.weighted(expansion.slopes), block.X)
+            self._expansions.append(expansion)
+        return self._mean(total)
+
+    def hessian_times(self, direction: Array) -> Array:
+        total = np.zeros_like(direction)
+        for block, expansion in zip(self.blocks, self._expansions, strict=True):
+            self._add(total, block.weighted(expansion.change(self._scores(direction, block))), block.X)
+        return self._mean(total)
+
+    def moments(self, model: Array) -> Array:
+        """Return the means of c · feature and c · feature², shape (2, outputs + 1, features).
+
+        c is the curvature of a sample in each output, and 1 in the last row.
+        """
+        total = np.zeros((2, len(model) + 1, model.shape[1]))
+        for block, expansion in zip(self.blocks, self._expansions, strict=True):
+            curvatures = block.weighted(np.column_stack([expansion.curvatures(), np.ones(len(block.y))]))
+            self._add(total[0], curvatures, block.X)
+            self._add(total[1], curvatures, block.X.power(2) if is_sparse(block.X) else np.square(block.X))
+        return self._mean(total)
+
+    def reach(self, step: Array) -> Array:
+        """Return the largest relative change of a score by a step, and the largest change of unsaturated log-odds."""
+        of_ranks = np.zeros((self.ranks.size, 2))
+        own = of_ranks[self.ranks.rank]
+        for block in self.blocks:
+            changes = self._magnitudes(step, block)
+            scores = self._magnitudes(self._model, block)
+            own[0] = np.maximum(own[0], (changes / np.maximum(scores, self.unit)).max(initial=0))
+            if self.is_curved:
+                own[1] = np.maximum(own[1], (changes * (scores < SATURATED)).max(initial=0))
+        largest: Array = self.ranks.sum(of_ranks).max(axis=0)
+        return largest
+
+    def _magnitudes(self, model: Array, block: Block) -> Array:
+        """Return the absolute scores of the samples that count. Those of classes are relative to the true class."""
+        scores = self._scores(model, block)
+        if len(model) > 1:
+            scores -= np.take_along_axis(scores, block.y[:, None], axis=1)
+        if block.weights is not None:
+            scores = scores[block.weights > 0]
+        return np.abs(scores, out=scores)
+
+    def _scores(self, model: Array, block: Block) -> Array:
+        scores = np.asfortranarray(block.X @ model[:, : self.columns].T)
+        if self.adds_intercept:
+            scores += model[:, -1]
+        return scores
+
+    def _add(self, total: Array, factors: Array, X: Any) -> None:
+        total[:, : self.columns] += (X.T @ factors).T
+        if self.adds_intercept:
+            total[:, -1] += factors.sum(axis=0)
+
+    def _mean(self, own: Array) -> Array:
+        mean: Array = self.ranks.sum(own) / self.total_weight
+        return mean
+
+
+def _blocks(samples: Block) -> list[Block]:
+    if is_sparse(samples.X):
+        return [samples]
+    height = max(LEAST_BLOCK, BLOCK // samples.X.shape[1])
+    blocks = []
+    for first in range(0, len(samples.y), height):
+        rows = slice(first, first + height)
+        weights = None if samples.weights is None else samples.weights[rows]
+        blocks.append(Block(samples.X[rows], samples.y[rows], weights))
+    return blocks
+
+
+def _target_squares(samples: Block) -> float:
+    return float(samples.weighted(np.square(samples.y[:, None])).sum())
+
+
+class LinearObjective:
+    """The mean loss plus the penalty, for samples that are given in the new `coordinates`, as those of a run are.
+
+    Attributes:
+        l2: The l2 of the coefficients in the original coordinates.
+        penalty: The l2 of each feature of the samples.
+    """
+
+    def __init__(self, sums: Sums, coordinates: AnyCoordinates, l2: float, has_free_intercept: bool):
+        self.sums = sums
+        self.coordinates = coordinates
+        self.l2 = l2
+        self.has_free_intercept = has_free_intercept
+        self.penalty = coordinates.l2
+
+    def new_gradient(self, gradient: Array) -> Array:
+        """Convert a gradient to the new coordinates."""
+        return gradient
+
+    def from_new(self, step: Array) -> Array:
+        """Convert a step from the new coordinates. This is the transpose of `new_gradient`."""
+        return step
+
+    def coefficients(self, model: Array) -> Array:
+        """Return the penalized weights, in the original coordinates."""
+        return self.coordinates.to_original(model)[:, : self.coordinates.features - self.has_free_intercept]
+
+
+def of_problem(
+    problem: Any, coordinates: AnyCoordinates, l2: float, has_free_intercept: bool, hood: Neighborhood
+) -> LinearObjective:
+    """Return the objective of a preconditioned run, whose problem is on the host. COLLECTIVE."""
+    weights = problem.sample_weights
+    if getattr(problem, "mean_size", None) is None:  # All agents count alike.
+        shares = np.repeat(1.0 / problem.sizes, problem.sizes)
+        weights = shares if weights is None else shares * weights
+    sums = Sums(problem, Block(problem.X, problem.y, weights), adds_intercept=False, ranks=leader.ranks_of(hood))
+    return LinearObjective(sums, coordinates, l2, has_free_intercept)
