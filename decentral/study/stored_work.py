@@ -14,7 +14,7 @@ from decentral.experiment.objective_migration import as_in_0_16, as_in_0_17, obj
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT
 from decentral.runner.resuming.resume import OUTDATED, doubt_about, move_to_outdated
 from decentral.storage.folder import Lock
-from decentral.storage.records import read_run_record
+from decentral.storage.records import read_run_record, read_settings
 
 
 def with_stored_defaults(runs: Sequence[Experiment], folder: Path) -> list[Experiment]:
