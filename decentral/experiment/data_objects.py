@@ -55,7 +55,7 @@ def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
     elif plain := frame_samples.plain(frame, table["y"], table, "X"):
         applied = frame_samples.given_keys(table)
         arrays, keys = _arrays_and_keys({key: table[key] for key in table if key not in applied} | plain.objects)
-        if not plain.has_doubts or _path(arrays, out, ".npz").exists():
+        if plain.is_matrix or _path(arrays, out, ".npz").exists():
             return _saved(arrays, keys, out, ".npz")
     if released := frame_migration.released_table(table, out):
         return released
@@ -68,7 +68,12 @@ def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
             name for name in keys["categorical"] if source.number(name, "categorical") not in dropped
         ]
     chosen = [position for position in range(len(source.first)) if position not in dropped]
-    return _saved(table_files.arrays_of_copy(source, chosen), keys, out, ".table")
+    copy = table_files.arrays_of_copy(source, chosen)
+    if not _path(
+        copy, out, ".table"
+    ).exists():  # Version 0.17.0 kept no captions, and its runs are found by their copy.
+        copy |= table_files.captions_of_copy(source, chosen)
+    return _saved(copy, keys, out, ".table")
 
 
 def _arrays_and_keys(table: dict[str, Any]) -> tuple[dict[str, Array], dict[str, Any]]:
