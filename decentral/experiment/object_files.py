@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from decentral.errors import ConfigError
 from decentral.state import Array
-from decentral.storage import npz
-from decentral.storage.folder import replaced
-
-PRIVATE = 0o600
+from decentral.storage.folder import PRIVATE, save_private_arrays
 
 
 def write_once(path: Path, write: Callable[[], None]) -> str:
@@ -28,13 +24,6 @@ def write_once(path: Path, write: Callable[[], None]) -> str:
 
 def save_privately(path: Path, arrays: Mapping[str, Array]) -> str:
     """Like `write_once`, for an .npz file with a user's rows. Only that user may read it."""
-
-    def write() -> None:
-        with replaced(path) as file:
-            with suppress(OSError):  # Some file systems have no modes.
-                os.fchmod(file.fileno(), PRIVATE)
-            npz.write(file, arrays)
-
     with suppress(OSError):  # An earlier release may have written it.
         path.chmod(PRIVATE)
-    return write_once(path, write)
+    return write_once(path, lambda: save_private_arrays(path, arrays))
