@@ -6,54 +6,13 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from decentral.algorithms import reserved
 from decentral.algorithms.base import with_defaults
 from decentral.compressors import build as build_compressor
 from decentral.errors import ConfigError
 from decentral.registry import Registry, construct
-
-if TYPE_CHECKING:
-    from decentral.algorithms.all_reduce import AllReduce
-    from decentral.algorithms.beer import BEER
-    from decentral.algorithms.cedas import CEDAS
-    from decentral.algorithms.choco_sgd import ChocoSGD
-    from decentral.algorithms.cold import COLD, DynaCOLD
-    from decentral.algorithms.d_psgd import ATC, DPSGD
-    from decentral.algorithms.deep_squeeze import DeepSqueeze
-    from decentral.algorithms.diloco import DiLoCo
-    from decentral.algorithms.dpdc import DPDC, DPDC2, DPDC3
-    from decentral.algorithms.ef_bv import DIANA, EF21, EFBV
-    from decentral.algorithms.exact_diffusion import D2, NIDS, ExactDiffusion
-    from decentral.algorithms.extra import EXTRA
-    from decentral.algorithms.fed_avg import FedAvg, FedProx
-    from decentral.algorithms.fed_com_loc import FedComLoc
-    from decentral.algorithms.fed_p3 import FedP3
-    from decentral.algorithms.gossip_adamw import GossipAdamW
-    from decentral.algorithms.isolated import NoCommunication
-    from decentral.algorithms.k_gt import KGT
-    from decentral.algorithms.kta import KTA
-    from decentral.algorithms.lead import LEAD
-    from decentral.algorithms.led import LED
-    from decentral.algorithms.lt_admm import LTADMM
-    from decentral.algorithms.lt_admm_cc import LTADMMCC
-    from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
-    from decentral.algorithms.momentum_tracking import MomentumTracking
-    from decentral.algorithms.noloco import NoLoCo
-    from decentral.algorithms.pairs import Pairs
-    from decentral.algorithms.power_gossip import PowerGossip
-    from decentral.algorithms.primal_dual import PrimalDual
-    from decentral.algorithms.prox_skip import ProxSkip
-    from decentral.algorithms.quasi_global import QuasiGlobalMomentum
-    from decentral.algorithms.relay_sgd import RelaySGD
-    from decentral.algorithms.sa_pef import EF, SAPEF
-    from decentral.algorithms.scafflix import Scafflix
-    from decentral.algorithms.scaffnew import Scaffnew
-    from decentral.algorithms.scaffold import Scaffold
-    from decentral.algorithms.sparse_loco import SparseLoCo
-    from decentral.algorithms.sppm_as import SPPMAS
-    from decentral.algorithms.tracking import ATCTracking, DIGing
 
 _REGISTRY = Registry("algorithm", "algorithm.name", {
     "lt-admm-cc": "lt_admm_cc:LTADMMCC",
