@@ -11,6 +11,7 @@ import numpy as np
 import pandas as pd
 
 import decentral
+from decentral.runner.running import attempt
 from tests.compat.stored_examples import StopAfter, Stopped, remove_machine_names
 
 LAST_ROUND = 5
@@ -142,7 +143,7 @@ def predictions(name, run):
 def write_own_data_runs():
     """Write all examples into the current folder."""
     write_inputs()
-    decentral.runner.attempt.HEARTBEAT = 0
+    attempt.HEARTBEAT = 0
     expected = {}
     for name in [*FILES, *scripts()]:
         outcome = decentral.run(experiment(name, "straight"), try_remedies=False)
