@@ -10,26 +10,33 @@ import numpy as np
 from decentral import logs, problems
 from decentral.data import scratch, sparse
 from decentral.experiment import Experiment
+from decentral.experiment.assembly import Data
 from decentral.experiment.graphs import topologies
 from decentral.experiment.own_data import has_free_intercept
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood.ranks import Ranks
+from decentral.roles import Role
 
 T = TypeVar("T")
 MAX_DATA = 1 << 30
 """Bytes of samples up to which a process keeps the data of a run for the next one."""
+AFTER_THE_LOSSES = (
+    "algorithm", "published", "sweep", "schedule", "extrapolate", "x0", "network", "faults", "record", "time", "transport",
+)  # fmt: skip
+"""The tables and keys that act only on the rounds. Any other that decides results separates two caches."""
+Setting = dict[str, object]
 
 
 class Cache(dict[str, Any]):
-    """The parts of a set-up by name, for one `Experiment.setting`.
+    """The parts of a set-up by name, for the configurations that agree in `_deciding_keys`.
 
     Attributes:
         previous: The cache of the previous setting, until `inherit` has taken over what still applies.
         warnings: What the making of each part has logged. Every run that uses the part records it.
     """
 
-    def __init__(self, setting: str = "", problem: object = None, previous: Cache | None = None):
-        self.setting, self.problem, self.previous = setting, problem, previous
+    def __init__(self, setting: Setting | None = None, previous: Cache | None = None):
+        self.setting, self.previous = setting or {}, previous
         self.warnings: dict[str, list[str]] = {}
 
     def once(self, name: str, make: Callable[[], T]) -> T:
@@ -56,9 +63,10 @@ class Cache(dict[str, Any]):
         if "losses" not in self or "losses" not in previous:
             return
         new, old = self["losses"].data, previous["losses"].data
-        if new is None or old is None or self.problem != previous.problem or bool(new.shares) != bool(old.shares):
+        if new is None or old is None:
             return
-        if all(map(sparse.equal, *((data.owner, data.dataset.y, data.dataset.X) for data in (new, old)))):
+        has_same_keys = _without_seed_and_graph(self.setting) == _without_seed_and_graph(previous.setting)
+        if has_same_keys and _have_same_rows(new, old):
             names = ["constants", "f_star"]
             if self["graph"][0] is previous["graph"][0]:  # the same graph
                 names.append("searches")
@@ -84,8 +92,28 @@ def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
     built_in_graph = topologies.family_of(topology) or topology.startswith("file:")
     if not built_in_graph or problem not in problems.NAMES or ":" in str(e.data.get("name")):
         return Cache()
-    setting = f"{e.setting} {variant}"
+    setting = _deciding_keys(e) | {"derived": (e.gone, e.objective, has_free_intercept(e), variant)}
     if _last.setting != setting:
         _last.previous = None
-        _last = Cache(setting, (e.problem, e.dtype, e.gone, e.objective, variant, has_free_intercept(e)), _last)
+        _last = Cache(setting, _last)
     return _last
+
+
+def _deciding_keys(e: Experiment) -> Setting:
+    """Return each key that may decide the graph, the data or the losses, with the digest of a file in place of its path."""
+    values = {**e.settings, **e.contents}
+    return {
+        key: repr(value)
+        for key, value in values.items()
+        if e.roles.of(key) not in (Role.OUTPUT, Role.STOPPING) and key.partition(".")[0] not in AFTER_THE_LOSSES
+    }
+
+
+def _without_seed_and_graph(setting: Setting) -> Setting:
+    """These keys reach the losses only through the rows that each agent gets."""
+    return {key: value for key, value in setting.items() if key.partition(".")[0] not in ("seed", "graph")}
+
+
+def _have_same_rows(one: Data, other: Data) -> bool:
+    arrays = ((data.owner, data.dataset.y, data.dataset.weights, data.dataset.X) for data in (one, other))
+    return all(map(sparse.equal, *arrays))
