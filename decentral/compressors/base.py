@@ -109,8 +109,7 @@ class Compressor(Protocol):
     def ideal_bits(self, d: int, dtype: Any) -> float:
         """Return the bits of one compressed vector as papers count them: codes, indices and scales, without header or padding.
 
-        Scales and the values kept by top-k or rand-k count as 32 bits for any `dtype`; `identity` counts the bits of
-        `dtype`. In float64, top-k and rand-k actually send 64-bit values, so compare `wire_bytes` instead.
+        A value that is sent unchanged has the bits of `dtype`, with or without a sparsifier. A scale has 32 bits.
 
         Args:
             d: The length of the vector before compression.
@@ -172,6 +171,11 @@ class Compressor(Protocol):
 def bits_for(count: int) -> int:
     """Return ceil(log2 count), the number of bits that an index below `count` needs."""
     return (count - 1).bit_length()
+
+
+def value_bits(dtype: Any) -> int:
+    """Return the bits of a value that is sent unchanged."""
+    return 8 * np.dtype(dtype).itemsize
 
 
 def stream_bytes(count: int, width: int) -> int:

@@ -20,6 +20,7 @@ from decentral.compressors.base import (
     expect,
     put_in_rows,
     refuse_non_finite,
+    value_bits,
 )
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.quantize import Quantize
@@ -190,8 +191,8 @@ class RandK(Sparse):
         return self._head_bytes(d) + self.kept(d) * np.dtype(dtype).itemsize
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """Count 32 bits per value, plus the indices or a 64-bit seed, whichever is shorter."""
-        return 32 * self.kept(d) + min(64.0, self._place_bits(d))
+        """Count the values, plus the indices or a 64-bit seed, whichever is shorter."""
+        return value_bits(dtype) * self.kept(d) + min(64.0, self._place_bits(d))
 
     def omega(self, d: int) -> float | None:
         return None if self.contracted else d / self.kept(d) - 1
@@ -300,8 +301,8 @@ class TopK(Largest):
         return self.kept(d) * np.dtype(dtype).itemsize + self.places(d).nbytes
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """Count 32 bits per value and ceil(log2 d) per index. The indices that are sent may be shorter."""
-        return 32 * self.kept(d) + self._place_bits(d)
+        """Count the values, and ceil(log2 d) bits per index. The indices that are sent may be shorter."""
+        return value_bits(dtype) * self.kept(d) + self._place_bits(d)
 
     def delta(self, d: int) -> float:
         return self.kept(d) / d

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from decentral.compressors.base import Compressor, bits_for, expect, refuse_non_finite, whole
+from decentral.compressors.base import Compressor, bits_for, expect, refuse_non_finite, value_bits, whole
 from decentral.compressors.places import places_of
 from decentral.errors import ConfigError, damaged
 from decentral.random import Key
@@ -68,7 +68,7 @@ class Varying(Compressor):
     def sizes(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         counts, size = self._counts(payload, d), np.dtype(dtype).itemsize
         wire_bytes = np.array([row_bytes(d, k, size) for k in counts], np.int64)
-        return wire_bytes, np.array([ideal_bits(d, k) for k in counts], np.float64)
+        return wire_bytes, np.array([ideal_bits(d, k, dtype) for k in counts], np.float64)
 
     def _counts(self, payload: Array, d: int) -> list[int]:
         """Return the k of each row, clipped to the largest possible one."""
@@ -81,7 +81,7 @@ class Varying(Compressor):
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
         """Return the ideal bits of the longest possible row."""
-        return ideal_bits(d, self.most(d))
+        return ideal_bits(d, self.most(d), dtype)
 
     def omega(self, d: int) -> None:
         return None
@@ -99,9 +99,9 @@ def row_bytes(d: int, k: int, itemsize: int) -> int:
     return COUNT + k * itemsize + (places_of(d, k).nbytes if k else 0)
 
 
-def ideal_bits(d: int, k: int) -> float:
-    """Count the bits of k of d entries as papers do: 32 per value and ceil(log2 d) per index."""
-    return k * (32.0 + bits_for(d))
+def ideal_bits(d: int, k: int, dtype: Any) -> float:
+    """Count the bits of k of d entries as papers do: the values, and ceil(log2 d) per index."""
+    return float(k * (value_bits(dtype) + bits_for(d)))
 
 
 @dataclass(frozen=True)

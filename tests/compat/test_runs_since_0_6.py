@@ -41,6 +41,8 @@ WRONG_STATISTICS = ("0.6.0", "sites")
 """See `pooled_by_samples`."""
 WITH_SHARES = ("0.7.0", "epochs")
 """Its schedule has shares of the run, so another length is a change."""
+SPARSIFIED = ("top-k-auto", "admm-top-k", "admm-rand-k")
+"""Before 0.18.0, `ideal_bits` had 32 bits for each of their values, which are float64."""
 OF_0_6 = pytest.mark.parametrize("release", ["0.6.0"])
 OF_0_7 = pytest.mark.parametrize("release", ["0.7.0"])
 OF_0_12 = pytest.mark.parametrize("release", ["0.12.0"])
@@ -125,6 +127,9 @@ def test_a_stopped_run_ends_with_the_models_and_metrics_of_the_release(release, 
     expected = read_trace(finished)
     if (release, name) == WRONG_STATISTICS:
         del expected["test_loss"]
+    if name in SPARSIFIED and int(release.split(".")[1]) < 18:
+        added = read_trace(outcome.folder)["ideal_bits"] - expected.pop("ideal_bits")
+        assert (added % 32 == 0).all() and ((added > 0) == (expected["round"] > 4)).all()
     assert_close(name, read_trace(outcome.folder), expected)
     assert outcome.record.get("best", {}) == pytest.approx(read_best(finished) or {})
     for key in ("parameters", "changes", "schedule"):

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from decentral.compressors import Identity, LowBit, NormSign, RandK, ScaledSign, TopK, TopKQuantize
+from decentral.compressors import Identity, LowBit, NormSign, RandK, ScaledSign, TopK, TopKQuantize, build
 from decentral.compressors.low_bit import KAPPA
 from decentral.errors import TransportError
 
@@ -40,7 +40,7 @@ def test_top_k_wire(backend, key_of):
     payload = TopK(k=2).encode(v, key_of(1))
     assert payload[0, :16].view("<f8").tolist() == [-5, 5]
     assert payload[0, 16:].tolist() == [1 << 1 | 1 << 3]  # a bitmap
-    assert TopK(k=2).nbytes(5, np.float64) == 17 and TopK(k=2).ideal_bits(5, np.float64) == 2 * (32 + 3)
+    assert TopK(k=2).nbytes(5, np.float64) == 17 and TopK(k=2).ideal_bits(5, np.float64) == 2 * (64 + 3)
     assert TopK(fraction=0.1).nbytes(10**6, np.float32) == 465_625
 
 
@@ -90,8 +90,8 @@ def test_rand_k_sends_the_places_only_where_they_are_short():
     assert RandK(k=7).nbytes(40, np.float32) == 28 + 4  # five bytes of places: drawn again from four
     assert RandK(k=1).nbytes(20, np.float64) == 8 + 1
     assert RandK(fraction=0.01).nbytes(10**6, np.float32) == 4 + 4 * 10_000
-    assert RandK(k=5).ideal_bits(20, np.float64) == 5 * (32 + 5)
-    assert RandK(k=500).ideal_bits(10_000, np.float64) == 500 * 32 + 64
+    assert RandK(k=5).ideal_bits(20, np.float64) == 5 * (64 + 5)
+    assert RandK(k=500).ideal_bits(10_000, np.float64) == 500 * 64 + 64
 
 
 def test_fraction_keeps_at_least_one():
@@ -148,3 +148,20 @@ def test_low_bits_go_to_the_nearest_level(dtype, key_of, backend, bits):
         np.testing.assert_allclose(np.abs(c[:, block] - v[:, block]), error, atol=1e-5)
     assert ((c - v) ** 2).sum() / (v**2).sum() == pytest.approx((0.3634, 0.1188, 0.03744, 0.01154)[bits - 1], rel=0.03)
     assert LowBit(bits).nbytes(700, dtype) == 8 + -(-700 * bits // 8)
+
+
+@pytest.mark.parametrize("dtype", [np.float32, np.float64])
+@pytest.mark.parametrize(
+    "table",
+    [
+        {"name": "rand-k", "k": 20},
+        {"name": "top-k", "k": 20},
+        {"name": "comp-k", "k": 20},
+        {"name": "mix-k", "k": 20},
+        {"name": "hard-threshold", "threshold": 1e-9},
+    ],
+    ids=str,
+)
+def test_a_sparsifier_that_keeps_every_entry_saves_no_ideal_bits(table, dtype):
+    plain = Identity().ideal_bits(20, dtype)
+    assert plain <= build(table).ideal_bits(20, dtype) <= plain + 20 * 5

@@ -66,7 +66,7 @@ def test_a_mean_counts_what_is_sent():
     assert hood.wire_bytes - hood.down_bytes == 3 * (HEADER + 4) + 22 * 8 + places and hood.down_bytes == 3 * (
         HEADER + 160
     )
-    assert hood.ideal_bits == 22 * (32 + 5) + 3 * 20 * 64
+    assert hood.ideal_bits == 22 * (64 + 5) + 3 * 20 * 64
 
 
 @pytest.mark.slow
