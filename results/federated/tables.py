@@ -181,10 +181,10 @@ def ef_bv() -> str:
 
 def threshold() -> str:
     def entries(run: Run) -> float:
-        """Per message. The ideal bits count 32 for a value, its place, and the mean in double precision."""
+        """Per message. The ideal bits count each value, its place, and the mean, in double precision."""
         d = run.fact("problem", "d")
         bits = run.column("ideal_bits")[-1] / run.rounds / run.fact("graph", "agents")
-        return float((bits - 64 * d) / (32 + bits_for(d)))
+        return float((bits - 64 * d) / (64 + bits_for(d)))
 
     def way(run: Run) -> tuple[Any, ...]:
         return run.fact("data", "split"), key(run, "compressor.k"), key(run, "compressor.threshold")
