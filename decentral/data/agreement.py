@@ -33,7 +33,7 @@ def check_headers(sites: Sequence[Summary]) -> None:
         if all(name in site["absent"] for site in sites):
             raise DataError(f'data.drop: no site has a column "{name}"{nearest(name, sites[0]["columns"])}')
     if all(site["named"] for site in sites):
-        _check_names(sites, [site["columns"] for site in sites])
+        check_names(sites, [site["columns"] for site in sites])
 
 
 def differ_in_order(headers: Sequence[list[str]]) -> bool:
@@ -45,11 +45,11 @@ def differ_in_order(headers: Sequence[list[str]]) -> bool:
 
 
 def inputs(
-    sites: Sequence[Summary], notes: list[str], key: Callable[[str], str] = encoder.meaning
+    sites: Sequence[Summary], notes: list[str], key: Callable[[str], str] = encoder.meaning, advises_keys: bool = True
 ) -> list[dict[str, Any]]:
     """Return the common columns in the form of `Dataset.inputs`, in the order of the first site.
 
-    Values with the same `key` are one category.
+    Values with the same `key` are one category. Without `advises_keys`, an error names no configuration key.
     The "mean" of a numeric column that has gaps at any site is None, until `with_means` sets it.
 
     Raises:
@@ -65,7 +65,7 @@ def inputs(
         return []
     if all(site["inputs"] is first["inputs"] for site in sites):
         sites = sites[:2]  # The others would add nothing.
-    _check_names(sites, [[one["name"] for one in site["inputs"]] for site in sites])
+    check_names(sites, [[one["name"] for one in site["inputs"]] for site in sites], advises_keys)
     places = [positions(site["inputs"], first["inputs"]) for site in sites]
     agreed = []
     faults = []
@@ -73,6 +73,7 @@ def inputs(
         forms = [site["inputs"][place[c]] for site, place in zip(sites, places, strict=True)]
         name = json.dumps(column["name"], ensure_ascii=False) if column["name"] else f"number {c} among the features"
         force = f"data.categorical = [{name}]" if column["name"] else "data.categorical"
+        remedy = f"set {force}" if advises_keys else 'give it the dtype "category"'
         if all(map(is_empty, forms)):
             faults.append(f"column {name} has no value at any site to fill its cells with: list it in data.drop")
             continue
@@ -88,7 +89,7 @@ def inputs(
             text = min(words, key=lambda word: (word == GAP, word.lower() in TRUTH))
             faults.append(
                 f"column {name} has numbers or True/False in {listed(kinds['numbers'], 3)}, and text such as "
-                f'"{text}" in {listed(kinds["text"], 3)}: use the same type at all sites, or if these are categories set {force}'
+                f'"{text}" in {listed(kinds["text"], 3)}: use the same type at all sites, or if these are categories {remedy}'
             )
         elif "text" in kinds:
             values = _categories(f"column {name}", forms, sites, notes, key)
@@ -150,7 +151,8 @@ def _keys(names: Sequence[str]) -> list[str]:
     return [folded(name) if counts[folded(name)] == 1 else f" {name}" for name in names]
 
 
-def _check_names(sites: Sequence[Summary], names: list[list[str]]) -> None:
+def check_names(sites: Sequence[Summary], names: list[list[str]], advises_keys: bool = True) -> None:
+    """Raise DataError unless all sites have the same column names, in any order."""
     if all(own == names[0] for own in names):
         return
     keys = [dict(zip(_keys(own), own, strict=True)) for own in names]
@@ -168,10 +170,10 @@ def _check_names(sites: Sequence[Summary], names: list[list[str]]) -> None:
             faults.append(f"{site['path']} lacks {listed(shown)}")
             lacking |= dict.fromkeys(absent)
     if faults:
-        raise DataError(
-            f"the sites' columns differ: {listed(faults, 8, '; ')}. Give all sites the same columns, or leave these out by "
-            f"data.drop = {json.dumps([*lacking], ensure_ascii=False)}"
-        )
+        message = f"the sites' columns differ: {listed(faults, 8, '; ')}. Give all sites the same columns"
+        if advises_keys:
+            message += f", or leave these out by data.drop = {json.dumps([*lacking], ensure_ascii=False)}"
+        raise DataError(message)
 
 
 def positions(own: Sequence[dict[str, Any]], agreed: Sequence[dict[str, Any]]) -> list[int]:
