@@ -160,7 +160,7 @@ def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
 
 def _data(runs: Sequence[Run]) -> str:
     """The names of the data sets; "" where the problem makes its data."""
-    return _distinct_text(name for run in runs if (name := run.run_record.data.name) != "generated")
+    return _distinct_text(name for run in runs if (name := run.data_name) != "generated")
 
 
 def _executor(run: Run) -> str:

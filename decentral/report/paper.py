@@ -67,8 +67,8 @@ def _of_costs(rows: Sequence[Row], comparison: Comparison, inches: float) -> Ite
     started, cost = cost_plots.drawable(rows), main_cost(rows)
     subject = f"{cost_in_words(cost, networks_of(comparison.runs)).capitalize()} {aim_in_words(comparison)}"
     for name, setting in OF_COSTS.items():
-        if name == "properties" and grid_maps.grids_of(rows):  # The heat map shows these costs.
-            continue
+        if name == "properties" and (grid_maps.grids_of(rows) or cost_plots.varied_in_words(rows) == "agents"):
+            continue  # Another figure shows these costs.
         with suppress(ConfigError):  # the runs do not have this figure
             figure = _cost_figure(name, started, cost, comparison.to, inches)
             if name == "properties":

@@ -14,6 +14,7 @@ from decentral.errors import counted
 from decentral.metrics.names import METRICS
 from decentral.report.reading.groups import Group, in_words, listed, problem_text, quoted, range_in_words
 from decentral.report.reading.keys import is_factor
+from decentral.report.reading.own_names import plain_name
 from decentral.report.reading.runs import Run, maximized, title_of
 from decentral.report.reading.tuned import Tuned, how_tuned
 from decentral.report.tables.comparison import Comparison
@@ -144,7 +145,7 @@ def _data(runs: Sequence[Run]) -> Iterator[str]:
 
 
 def _data_name(run: Run) -> str:
-    name = run.run_record.data.name
+    name = run.data_name
     if name == "file" and (path := run.settings.get("data.path")):
         return Path(str(path)).name
     return "that of the task" if name == "task" else name
@@ -170,7 +171,7 @@ def _graphs(runs: Sequence[Run]) -> Iterator[str]:
 
 
 def _family(run: Run) -> str:
-    return re.sub(r",seed=\d+", "", run.run_record.graph.name)
+    return plain_name(re.sub(r",seed=\d+", "", run.run_record.graph.name))
 
 
 def _graph(runs: Sequence[Run]) -> str:
@@ -222,7 +223,7 @@ def _compression(run: Run) -> str:
     if name == "identity":
         return "uncompressed"
     details = [in_words(key, value) for key, value in table.items() if value is not None]
-    return f"compressed by {_with_details(name, details)}"
+    return f"compressed by {_with_details(plain_name(name), details)}"
 
 
 def _work(runs: Sequence[Run]) -> str:
@@ -230,7 +231,7 @@ def _work(runs: Sequence[Run]) -> str:
     tables = [run.run_record.parameters for run in runs]
     estimators = [table.get("estimator") or {} for table in tables]
     names = [estimator.get("name", "full") for estimator in estimators]
-    kinds = _series((GRADIENTS.get(name, name) for name in names), "or")
+    kinds = _series((GRADIENTS.get(name, plain_name(name)) for name in names), "or")
     batch = range_in_words(estimator.get("batch") or None for estimator in estimators)
     text = _with_details(f"{kinds} gradients", [batch and f"batch size {batch}"])
     steps = range_in_words(table.get("local_steps", 1) for table in tables)

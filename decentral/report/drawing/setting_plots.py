@@ -146,7 +146,7 @@ def graph_caption(run: Run) -> str:
 
 def split_caption(run: Run) -> str:
     data = run.run_record.data
-    return f"Partition of {data.name or 'the data'} among the agents" + (f" ({data.split})." if data.split else ".")
+    return f"Partition of {run.data_name or 'the data'} among the agents" + (f" ({data.split})." if data.split else ".")
 
 
 def _positions(agents: int, edges: Sequence[Sequence[int]]) -> FloatArray:

@@ -15,8 +15,9 @@ import numpy as np
 
 from decentral.experiment import marks
 from decentral.report.reading.budget import cost_along
-from decentral.report.reading.keys import is_factor, varying
+from decentral.report.reading.keys import is_factor, left_to_the_data, varying
 from decentral.report.reading.naming import fold_tuned_values, name_graphs
+from decentral.report.reading.own_names import with_plain_names
 from decentral.report.reading.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs, flat
 
 NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
@@ -178,7 +179,8 @@ def groups(runs: Source | Iterable[Source]) -> list[Group]:
         The groups, sorted by place. Numeric settings are in ascending order, and others in the order of the runs.
     """
     runs = as_runs(runs)
-    varied = name_graphs(runs, varying(runs))
+    varied, settled = name_graphs(runs, varying(runs)), left_to_the_data(runs)
+    varied = {key: with_plain_names(values) for key, values in varied.items() if key not in settled}
     if any(None in values for key, values in varied.items() if key.startswith("schedule.")):  # of different kinds
         varied = {key: values for key, values in varied.items() if not key.startswith("schedule.")}
         varied["schedule.name"] = [settings_text(run.schedule) or "constant step" for run in runs]

@@ -72,6 +72,15 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
     return found
 
 
+def left_to_the_data(runs: Sequence[Run]) -> set[str]:
+    """Return the keys that all runs configure alike, and whose values the data have settled, as l2 = 1 / samples.
+
+    They follow the data, the size or the seed, so they are no setting of their own.
+    """
+    settled = {key for run in runs for key in run.run_record.problem.settled}
+    return {key for key in settled if len({repr(run.configured.get(key)) for run in runs}) == 1}
+
+
 def _count_distinct(columns: Sequence[Sequence[object]]) -> int:
     return len({repr(row) for row in zip(*columns, strict=True)})
 

@@ -27,6 +27,7 @@ from decentral.experiment.objective_migration import for_comparison
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS
+from decentral.report.reading.own_names import plain_name
 from decentral.roles import flat
 from decentral.storage import formats, wrong_start
 from decentral.storage.record_migration import upgrade
@@ -106,16 +107,23 @@ class Run:
         return default if value is None else value
 
     @cached_property
+    def configured(self) -> dict[str, Any]:
+        """`settings` as config.toml has them, without the values that the data have settled."""
+        try:
+            return for_comparison(flat(tomllib.loads(self.config)))
+        except (ValueError, RecursionError):
+            return {}
+
+    @cached_property
     def settings(self) -> dict[str, Any]:
         """The configuration with dotted keys, such as "graph.agents", or {} if it cannot be parsed.
 
         For a method from a user's file, "algorithm.file" is the digest that the file had at the time of the run.
         """
         files = {f"{table}.file": digest for table, digest in self.run_record.files.items()}
-        try:
-            return for_comparison(flat(tomllib.loads(self.config))) | files | self.run_record.problem.settled
-        except (ValueError, RecursionError):
+        if self.config and not self.configured:
             return {}
+        return self.configured | files | self.run_record.problem.settled
 
     @property
     def name(self) -> str:
@@ -141,7 +149,12 @@ class Run:
         topology = str(self.settings.get("graph.topology"))
         if topology.startswith("file:"):
             return Path(re.sub(r"^file:|\.(gz|bz2|xz|zip)$", "", topology)).stem
-        return re.sub(r",seed=\d+", "", self.run_record.graph.name)
+        return plain_name(re.sub(r",seed=\d+", "", self.run_record.graph.name))
+
+    @property
+    def data_name(self) -> str:
+        """The name of the data set, or of the function that has made it."""
+        return plain_name(self.run_record.data.name)
 
     @property
     def family(self) -> str:
@@ -199,13 +212,11 @@ class Run:
 
     @property
     def uses_weights(self) -> bool:
-        """Whether the method mixes with the weights of the graph. That is assumed of one that is entirely the user's."""
+        """Whether the method mixes with the weights of the graph. A subclass is taken to do as its parent does."""
         method = self.built_in_method
         if getattr(method, "gossip", False):
             return True
-        if self.run_record.uses_weights is not None:
-            return self.run_record.uses_weights
-        return method is None or abilities.uses_weights(method)
+        return self.run_record.uses_weights is not False and (method is None or abilities.uses_weights(method))
 
     @property
     def searched(self) -> set[str]:
@@ -227,7 +238,11 @@ class Run:
         """The name and size of the compressor, such as "top-k, k=3", or "" without compression."""
         settings = self.settings
         sizes = [f"{key.rpartition('.')[2]}={settings[key]}" for key in SIZES if settings.get(key)]
-        return "" if settings.get(COMPRESSOR, "identity") == "identity" else ", ".join([settings[COMPRESSOR], *sizes])
+        return (
+            ""
+            if settings.get(COMPRESSOR, "identity") == "identity"
+            else ", ".join([plain_name(settings[COMPRESSOR]), *sizes])
+        )
 
     @property
     def began_again(self) -> bool:

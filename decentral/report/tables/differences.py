@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from itertools import combinations
 
 from decentral.algorithms.choice import Source
-from decentral.report.reading.groups import Group, in_words, listed, range_in_words
-from decentral.report.reading.keys import ROLES, is_factor
+from decentral.report.reading.groups import Group, in_words, listed, method_titles, range_in_words
+from decentral.report.reading.keys import ROLES, is_factor, left_to_the_data
+from decentral.report.reading.own_names import with_plain_names
 from decentral.report.reading.runs import COMPRESSOR, SIZES, Run, flat
 from decentral.report.reading.tuned import how_tuned
 from decentral.report.tables.rows import Row
@@ -58,7 +59,7 @@ class Differences:
 
     Attributes:
         headings: The name of each setting.
-        lines: The values under these headings, by the name of a row. Rows with the same label and values share a line.
+        lines: The values under these headings, by the name of a row. Rows of one method or label share a line if their values agree.
     """
 
     headings: tuple[str, ...]
@@ -80,14 +81,17 @@ def differences(together: Sequence[Group], for_paper: bool = False) -> Differenc
     if other_keys := [key for key in values if key not in COLUMNS]:
         columns["other"] = {group: _other_settings(values, other_keys, group) for group in started}
     lines = {}
+    cells = {group: tuple(column[group] for column in columns.values()) for group in started}
+    titles = method_titles(started)
     for label in dict.fromkeys(group.label for group in started):
-        cells = {
-            group: tuple(column[group] for column in columns.values()) for group in started if group.label == label
-        }
-        if len(set(cells.values())) == 1:
-            lines[label] = next(iter(cells.values()))
+        own = [group for group in started if group.label == label]
+        of_method = [group for group in started if group.method == own[0].method]
+        if len({group.label for group in of_method}) > 1 and len({cells[group] for group in of_method}) == 1:
+            lines[titles[own[0].method]] = cells[own[0]]
+        elif len({cells[group] for group in own}) == 1:
+            lines[label] = cells[own[0]]
         else:
-            lines |= {group.located: own for group, own in cells.items()}
+            lines |= {group.located: cells[group] for group in own}
     return Differences(tuple(columns), lines)
 
 
@@ -136,6 +140,8 @@ def differing_values(
     }
     keys = dict.fromkeys(key for of_runs in settings.values() for of_run in of_runs for key in of_run)
     given = {key for group in together for run in _started(group) for key in _given_keys(run)}
+    settled = left_to_the_data([run for group in together for run in group.runs])
+    places = len({group.where for group in together})
     found = {}
     for key in keys:
         texts = {group: _text(of_runs, key) for group, of_runs in settings.items()}
@@ -147,9 +153,11 @@ def differing_values(
             and not is_factor(key)
         ):
             distinct.discard(ABSENT)  # Another method or problem has other keys.
+        if key in settled and len({(group.where, text) for group, text in texts.items()}) == places:
+            continue  # The rows of each place agree.
         is_needed = any(key in own for own in of_relatives.values())
         if is_needed or (len(distinct) > 1 and not _is_in_names(key, together)):
-            found[key] = texts
+            found[key] = dict(zip(texts, with_plain_names(texts.values()), strict=True))
     return found
 
 
@@ -211,7 +219,7 @@ def _compared_settings(run: Run, needed: Collection[str]) -> dict[str, object]:
 def _used_settings(run: Run) -> dict[str, object]:
     """Return the settings that decide a run's result, with the values that it took for "auto"."""
     record = run.run_record
-    settings: dict[str, object] = {"algorithm.estimator.name": "full", **PLAIN_VALUES}
+    settings: dict[str, object] = {"published": False, "algorithm.estimator.name": "full", **PLAIN_VALUES}
     for key, value in run.settings.items():
         if key.startswith("algorithm.") or ROLES.of(key) in (Role.FROM_THE_START, Role.FROM_NOW_ON):
             settings[key] = value

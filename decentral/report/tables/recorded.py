@@ -167,7 +167,7 @@ def _counted_by_method(labels: Sequence[str], together: Sequence[Group]) -> list
         known = {group.label for group in together if group.method == method}
         own = [label for label in labels if label in known]
         if len(own) > MOST_SETTINGS:
-            own = [f"{title} in {len(own)} of {len(known)} settings"]
+            own = [title if len(own) == len(known) else f"{title} in {len(own)} of {len(known)} settings"]
         names += own
     return names
 

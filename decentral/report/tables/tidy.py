@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Any
 from decentral.algorithms.choice import Source
 from decentral.errors import RunWarning, need
 from decentral.experiment.auto_rounds import ESTIMATOR_KEYS
+from decentral.registry.objects import shown
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.reading.keys import varying
+from decentral.report.reading.own_names import with_plain_names
 from decentral.report.reading.runs import Run, flat, networks_of, other_versions, read_runs
 from decentral.report.reading.targets import finite, unknown_cost_notes
 from decentral.report.tables.at_budget import what_is_unrecorded
@@ -41,7 +43,8 @@ def by_run(comparison: Comparison) -> dict[str, list[Any]]:
     - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
     - restarts: how often the run began again with other values.
     - chosen.FIELD: the value that the run used for a field that "auto", `published` or a restart has set, such as
-      chosen.step_size, chosen.edge_update or chosen.estimator.batch. It includes any factor.
+      chosen.step_size, chosen.edge_update or chosen.estimator.batch. It includes any factor. A method that has a
+      default for that field shows it.
     - Those of `GRAPH`: properties of the graph. Its "gap" is named spectral_gap.
     - folder, origin, variant, title: these attributes of `Run`.
     """
@@ -71,7 +74,10 @@ def by_run(comparison: Comparison) -> dict[str, list[Any]]:
     if any(networks_of(runs)):
         outcomes["network"] = [run.run_record.cost.network or None for run in runs]
     columns = outcomes | facts
-    varied = {f"config.{key}" if key in columns else key: values for key, values in varying(runs).items()}
+    varied = {
+        f"config.{key}" if key in columns else key: with_plain_names(values, shown)
+        for key, values in varying(runs).items()
+    }
     if "graph.label" in varied:
         varied["graph.label"] = [run.graph_name for run in runs]
     return {"method": [run.label for run in runs], **varied, **columns}
@@ -92,8 +98,18 @@ def _auto_columns(runs: Sequence[Run]) -> dict[str, list[Any]]:
     return {
         "expected_rounds": [run.run_record.expected_rounds for run in runs],
         "restarts": [_restarts(run) for run in runs],
-        **{f"chosen.{name}": [values.get(name) for values in auto] for name in names},
+        **{
+            f"chosen.{name}": [own.get(name, _default(run, name)) for run, own in zip(runs, auto, strict=True)]
+            for name in names
+        },
     }
+
+
+def _default(run: Run, name: str) -> Any:
+    """Return the value of a key of the method if the run has used its default, and otherwise None."""
+    if Source.DEFAULT in run.run_record.sources.get(name, ())[:1]:
+        return run.run_record.parameters.get(name)
+    return None
 
 
 def _restarts(run: Run) -> int:

@@ -85,7 +85,7 @@ def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
 
 
 def _task(run: Run) -> str:
-    problem, data = problem_text(run).partition(",")[0], run.run_record.data.name
+    problem, data = problem_text(run).partition(",")[0], run.data_name
     if not (problem and run.graph_name):
         return ""
     if data not in ("", "generated"):
