@@ -13,7 +13,7 @@ from decentral import algorithms
 from decentral.errors import counted
 from decentral.metrics.names import METRICS
 from decentral.report.reading.groups import Group, in_words, listed, problem_text, quoted, range_in_words
-from decentral.report.reading.keys import is_factor
+from decentral.report.reading.keys import is_factor, key_in_words
 from decentral.report.reading.own_names import plain_name
 from decentral.report.reading.runs import Run, maximized, title_of
 from decentral.report.reading.tuned import Tuned, how_tuned
@@ -21,7 +21,7 @@ from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.differences import ABSENT, STEP, TUNED, chosen_in_plain_words
 from decentral.report.tables.notes import network_notes
 from decentral.report.tables.rows import is_timed
-from decentral.report.wording import HOW_COUNTED, how_timed, key_in_words, metric_in_words, target_in_words
+from decentral.report.wording import HOW_COUNTED, how_timed, metric_in_words, target_in_words
 
 MOST_NAMED = 12
 """A longer series ends with the number of its other items."""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from decentral.report.escaping import DIGITS, SUPERSCRIPTS
 from decentral.report.reading.budget import END, Budget
 from decentral.report.reading.groups import range_in_words
-from decentral.report.reading.keys import is_factor
 from decentral.report.reading.runs import Run, maximized, networks_of
 from decentral.report.reading.targets import relation
 
@@ -62,14 +61,6 @@ def how_timed(runs: Iterable[Run], costs: Collection[str] = ("modelled",)) -> li
     if any(run.run_record.retransmits for run in runs):
         sentences.append("Waits for retransmissions count too.")
     return sentences
-
-
-def key_in_words(key: str) -> str:
-    """Return the name of a key on an axis or in a caption, such as "local steps" or "step size factor"."""
-    table, *names = key.removesuffix(".name").replace(".params.", ".").replace("_", " ").split(".")
-    if is_factor(key):
-        return f"{names[-1]} factor"
-    return " ".join(names or [table])
 
 
 def metric_in_words(metric: str) -> str:

@@ -27,11 +27,11 @@ from decentral.report.drawing.figures import (
 from decentral.report.drawing.legends import legend, legend_rows
 from decentral.report.escaping import for_matplotlib
 from decentral.report.reading.groups import SETTING, Group, gap_in_words, medians, settings_text, value_in_words
+from decentral.report.reading.keys import key_in_words
 from decentral.report.reading.runs import BITS
 from decentral.report.reading.targets import relation
 from decentral.report.tables.rows import Row
 from decentral.report.tables.verdict import main_cost
-from decentral.report.wording import key_in_words
 from decentral.storage.run_record import GraphFacts, RunRecord
 
 if TYPE_CHECKING:

@@ -15,12 +15,12 @@ from decentral.report.drawing.figures import COLUMN, PAGE, Picture, blank, not_s
 from decentral.report.drawing.heat_cells import LETTER, NOT_RUN, UNSTABLE, Cell
 from decentral.report.escaping import for_matplotlib
 from decentral.report.reading.groups import Group, medians, value_in_words
-from decentral.report.reading.keys import is_factor
+from decentral.report.reading.keys import is_factor, key_in_words
 from decentral.report.tables.comparison import Comparison
 from decentral.report.tables.differences import STEP
 from decentral.report.tables.rows import Row
 from decentral.report.tables.verdict import main_cost
-from decentral.report.wording import aim_in_words, how_counted, how_timed, key_in_words
+from decentral.report.wording import aim_in_words, how_counted, how_timed
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from decentral.errors import need
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
-from decentral.report.wording import key_in_words
+from decentral.report.reading.keys import key_in_words
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

@@ -33,6 +33,14 @@ def is_factor(key: str) -> bool:
     return key.startswith("algorithm.factors.")
 
 
+def key_in_words(key: str) -> str:
+    """Return the name of a key on an axis or in a caption, such as "local steps" or "step size factor"."""
+    table, *names = key.removesuffix(".name").replace(".params.", ".").replace("_", " ").split(".")
+    if is_factor(key):
+        return f"{names[-1]} factor"
+    return " ".join(names or [table])
+
+
 def _only_shapes_the_files(key: str) -> bool:
     """Whether a key decides what a run writes, but not what it computes. A graph's label also names its rows."""
     return key == "record.metrics" or (ROLES.of(key) is Role.OUTPUT and key != "graph.label")

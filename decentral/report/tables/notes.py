@@ -9,6 +9,7 @@ from contextlib import suppress
 from decentral.experiment import marks
 from decentral.report.note import Kind, Note
 from decentral.report.reading.groups import NAMED_VARIANTS, Group, listed, quoted
+from decentral.report.reading.keys import key_in_words
 from decentral.report.reading.runs import STUDY, Run, networks_of
 from decentral.report.reading.targets import direction_notes, resolution_notes
 from decentral.report.tables import coordinates
@@ -25,7 +26,6 @@ from decentral.report.tables.differences import (
 )
 from decentral.report.tables.recorded import recorded_notes
 from decentral.report.tables.rows import Row
-from decentral.report.wording import key_in_words
 
 UNTUNED = Note("", "Untuned step sizes can change the order: see decentral tune", kind=Kind.ADVICE, for_paper=False)
 
