@@ -18,6 +18,7 @@ from decentral.report.drawing.plots import left_out
 from decentral.report.note import Kind
 from decentral.report.paragraph import paragraph
 from decentral.report.reading.groups import Group, listed, method_titles, quoted, range_in_words, value_in_words
+from decentral.report.reading.own_names import plain_name
 from decentral.report.reading.runs import COSTS, Run, find_runs, flat, maximized
 from decentral.report.reading.targets import looser
 from decentral.report.reading.unrecorded import lacks_curve
@@ -141,7 +142,7 @@ def _title(runs: Sequence[Run]) -> str:
     """The most detailed title that fits one line."""
     methods = _distinct(run.label for run in runs)
     graphs = _distinct(run.graph_name for run in runs)
-    data = _data(runs) or _distinct_text(run.run_record.problem.name for run in runs)
+    data = _data(runs) or _distinct_text(plain_name(run.run_record.problem.name) for run in runs)
     on = f" on {data}" if data else ""
     over = f" over {' and '.join(graphs) if len(graphs) <= 2 else f'{len(graphs)} graphs'}" if graphs else ""
     counted = errors.counted(len(methods), "method")

@@ -14,6 +14,7 @@ from zlib import crc32
 import numpy as np
 
 from decentral.experiment import marks
+from decentral.registry.objects import shown
 from decentral.report.reading.budget import cost_along
 from decentral.report.reading.keys import is_factor, left_to_the_data, varying
 from decentral.report.reading.naming import fold_tuned_values, name_graphs
@@ -409,7 +410,7 @@ def _states(mark: str, key: str) -> bool:
 
 def problem_text(run: Run) -> str:
     """Describe the problem of a run. The stored description has tables and lists in Python's notation."""
-    description = run.run_record.problem.description
+    description = shown(run.run_record.problem.description)
     if "= {" not in description and "= [" not in description:
         return description
     keys = {key: value for key, value in run.settings.items() if key.startswith("problem.")}
