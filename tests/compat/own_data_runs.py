@@ -77,7 +77,7 @@ FILES = {
     "costs": TO_OPTIMUM | {"data": file("plain.csv", "cost", intercept=True), "problem": "least-squares"},
     "wards": TO_OPTIMUM | {"data": file("plain.csv", "grade"), "problem": "softmax"},
     "titled": TO_OPTIMUM | {"data": file("titled.csv")},
-    "windows": TO_OPTIMUM | {"data": file("windows.csv")},
+    "windows": TO_OPTIMUM | {"data": file("windows.csv", encoding="cp1252")},
     "parquet": TO_OPTIMUM | {"data": file("patients.parquet")},
     "diabetes": TO_OPTIMUM | {"data": "diabetes", "problem": "least-squares"},
     "network-costs": SHORT | {"data": file("plain.csv", "cost"), "problem": NETWORK | {"loss": "mse"}},
