@@ -28,6 +28,7 @@ from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
 from decentral.estimators.svrg import SVRG
 from decentral.experiment import Experiment, auto_rounds
+from decentral.experiment.factors import scalable_keys
 from decentral.experiment.written import origin_of
 from decentral.metrics.names import WORST
 from decentral.registry.sources import is_reference
@@ -240,7 +241,8 @@ class Draft(Choice):
         self.plan = searches.account(found)
         if isinstance(found, NoValues):
             self.search_failed = True
-            self.warnings.append(Notice.of(Topic.SPEED, _failure(self.method, bool(searches.experiment.target))))
+            if any(is_auto(self.method, name) for name in scalable_keys(self.method)):  # Otherwise it only checked.
+                self.warnings.append(Notice.of(Topic.SPEED, _failure(self.method, bool(searches.experiment.target))))
             return
         self.first = found
         self._report(time.perf_counter() - began)
