@@ -143,6 +143,9 @@ class ProblemKind:
     def prepare(self, problem: Any, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         """Make the new losses of this rank ready for a run. COLLECTIVE."""
 
+    def continue_run_of(self, version: str, problem: Any) -> None:
+        """Adapt new losses to a stored run that this version of the package began."""
+
     def initializes_by_seed(self, e: Configuration) -> bool:
         """Whether x0 = "random" takes `Problem.start` of other seeds, in place of normal entries."""
         return False

@@ -33,7 +33,7 @@ class Task:
             default it counts the samples, or with the default loss the labels that are not -100.
         predict: A function of (model, batch) that returns a tensor, or a tuple of them, with one row per sample.
         scores: A function, or functions by name, which get the results of `predict` for a whole test set. Each returns a
-            number, or a dictionary of numbers by name. Scores of sites are averaged, weighted by their test samples.
+            number, or a dictionary of numbers by name. With a test set at each site, "f1" becomes `test_f1_site_mean`.
         maximize: The names of the metrics and scores for which higher is better.
         param_groups: Dictionaries with "params", and "weight_decay" or "lr_scale" for these parameters.
 
@@ -41,8 +41,9 @@ class Task:
         ProblemError: If an argument cannot be used.
 
     Notes:
-        A run calls `model.train()`, and `model.eval()` for metrics. If the model is in training mode, a layer on which you have
-        called `eval()` stays in evaluation mode. Afterwards each layer has its own mode again. The module
+        A run calls `model.train()`, and `model.eval()` for metrics. If the model is in training mode, a single layer or
+        a frozen part on which you have called `eval()` stays in evaluation mode. A part with trainable layers, such as
+        a body from `from_pretrained`, trains. Afterwards each layer has its own mode again. The module
         keeps its types. The method computes in float64 for a float64 module, and otherwise in float32. The mean model
         has the mean of the agents' buffers, and pooled statistics for BatchNorm. With `device = "cuda"`, the module
         and the tensors of each batch move to the GPU. Only an agent's own rank calls `train` if it is a function.
@@ -52,7 +53,7 @@ class Task:
         them. A last micro-batch of one sample joins the previous one if the model has BatchNorm.
 
         `scores` get the predictions in order, on the CPU of every rank. Rows of different lengths are padded with -100.
-        Their names come from scoring the initial model. A site whose score is NaN is left out of the mean.
+        Their names come from scoring the initial model. Sites count by their test samples, unless their score is NaN.
 
         With AdamW, `param_groups` act as in `torch.optim`. Other methods get `lr_scale * (gradient + weight_decay *
         parameter)`. A parameter without a gradient in a step is not decayed, but its momentum goes on, with a warning.

@@ -146,7 +146,7 @@ class TaskEvaluator:
     def _warn_once(self, name: str, text: str) -> None:
         if name not in self._warned:
             self._warned.add(name)
-            log.warning(f"test_{name} {text}")
+            log.warning(f"test_{self.problem.recorded_name(name)} {text}")
 
     def _in_columns(self, scores: dict[str, float]) -> list[float]:
         """Return the value for each of the problem's `score_names`."""

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral import algorithms, kernels, logs
+from decentral.algorithms.base import compressor_of
+from decentral.compressors.eden import Eden
 from decentral.data import Dataset, duplicates
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.estimators.site_batches import with_largest_batch
@@ -122,6 +124,10 @@ class TaskKind(ModuleKind):
             problem.score_names = task_scores.find_names(problem, ranks)
             task_trial.check_names(problem)
         problem.data_facts = _data_facts(e, problem.task, [agent["holding"] for agent in agents])
+        if isinstance(compressor_of(e.method()[0]), Eden):
+            from decentral.networks import task_masks  # imports PyTorch
+
+            task_masks.find(problem, ranks)
         _warn_of_recipe(problem, e, ranks)
         if _has_gradient_metric(e.metrics):
             _warn_of_gradient_floor(problem, e, ranks)
@@ -131,6 +137,11 @@ class TaskKind(ModuleKind):
         for warning in duplicates.warnings(sites, "the length and some samples of what `train` returns"):
             log.warning(warning)
         super().prepare(problem, e, ranks, device)
+
+    def continue_run_of(self, version: str, problem: TaskProblem) -> None:
+        """Up to 0.17.0, a mean of the sites' scores had the score's own name. Traces and configurations hold that."""
+        if version.startswith("0.") and int(version.split(".")[1]) < 18:
+            problem.marks_site_means = False
 
     def initializes_by_seed(self, e: Configuration) -> bool:
         if is_object(e.problem["task"]):
@@ -184,6 +195,8 @@ class TaskKind(ModuleKind):
             if metric in e.test_metrics and metric not in groups:
                 if not problem.test_names:
                     raise ConfigError(f'metric "{metric}" needs a test set: give Task(test=...)')
+                if f"{metric}_site_mean" in known:
+                    raise ConfigError(f'with a test set at each site, "{metric}" is unknown: use "{metric}_site_mean"')
                 if metric not in known:
                     raise ConfigError(f"{unknown('metric of this task', metric, known)}. Task(metrics=...) adds others")
             columns += groups.get(metric, [metric])
@@ -195,7 +208,8 @@ class TaskKind(ModuleKind):
         return TaskEvaluator(problem, hood, ranks)
 
     def maximized(self, problem: TaskProblem) -> tuple[str, ...]:
-        return tuple(f"test_{name}{end}" for name in sorted(problem.task.maximize) for end in ("", "_agents", "_worst"))
+        names = sorted(map(problem.recorded_name, problem.task.maximize))
+        return tuple(f"test_{name}{end}" for name in names for end in ("", "_agents", "_worst"))
 
     # --- after the run ---
 

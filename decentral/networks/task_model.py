@@ -17,6 +17,7 @@ from decentral import logs
 from decentral.errors import ProblemError
 from decentral.networks.task import Task, check_name, users_code
 from decentral.networks.task_buffers import Buffers
+from decentral.networks.task_masks import Mask
 from decentral.networks.task_reader import copied_to
 from decentral.networks.task_state import Modes, StateGuard
 from decentral.registry.seeding import seeded
@@ -42,6 +43,7 @@ class TaskModel:
         parameters: The trainable parameters, in the order in which a row holds them. Tied ones appear once.
         start: Their initial values, as a row on the CPU.
         has_gradient: Which of them the last gradient has reached.
+        masks: The entries that a run keeps, if its compressor would move them.
         losses: The loss of each term of the last `gradients`.
         shifts_labels: Whether the default loss leaves out the first label of each sequence, as in a causal language model.
     """
@@ -62,6 +64,7 @@ class TaskModel:
         self.has_gradient = np.ones(len(self.parameters), bool)
         self.losses: list[Tensor] = []
         self.shifts_labels = False
+        self.masks: list[Mask] = []
 
     @property
     def device(self) -> torch.device:
@@ -205,6 +208,8 @@ class TaskModel:
                         "the loss does not depend on the parameters: remove detach(), item() or no_grad()"
                     )
                 (term.factor * loss).backward()
+            for mask in self.masks:
+                mask.watch()
             return loss.detach()
 
     @contextmanager

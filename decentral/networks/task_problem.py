@@ -33,6 +33,7 @@ from decentral.storage.run_record import DataFacts
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
     from decentral.networks.task_buffers import Buffers
+    from decentral.networks.task_masks import Mask
     from decentral.networks.task_model import Term
 
 INITIAL_MODEL = "the initial model"
@@ -86,6 +87,8 @@ class TaskProblem(NeuralProblem):
         test_sets: The test samples that this rank can read, by their `Request.source`.
         metric_names: "loss" and the names of the task's metrics, or nothing if it has no test set.
         score_names: The names of its scores.
+        marks_site_means: Whether their columns say that they are means of the sites' scores. For F1 or AUC, these differ
+            from the score of all predictions, which would have to leave the sites.
         eval_batch: The batch size for metrics.
         digests: The result of `ProblemKind.digests`.
         has_all_samples: Whether these cover every sample.
@@ -122,6 +125,7 @@ class TaskProblem(NeuralProblem):
             raise ConfigError(f'problem.micro_batch = 1, but layer "{layer}" takes batch statistics: give at least 2')
         self.metric_names: tuple[str, ...] = ()
         self.score_names: tuple[str, ...] = ()
+        self.marks_site_means = self.task.has_site_tests
         self.digests: dict[str, str] = {}
         self.has_all_samples = False
         self.data_facts = DataFacts()
@@ -155,7 +159,13 @@ class TaskProblem(NeuralProblem):
     @property
     def test_names(self) -> tuple[str, ...]:
         """What is measured on the test set."""
-        return (*self.metric_names, *self.score_names)
+        return (*self.metric_names, *map(self.recorded_name, self.score_names))
+
+    def recorded_name(self, name: str) -> str:
+        """Return the entry of `test_names` for a metric or a score."""
+        if name in self.score_names and self.marks_site_means:
+            return f"{name}_site_mean"
+        return name
 
     @property
     def lacks_test_samples(self) -> bool:
@@ -194,9 +204,15 @@ class TaskProblem(NeuralProblem):
 
     def holding(self, point: Array) -> AbstractContextManager[Any]:
         """Return a context in which the module is this model: d parameters, optionally followed by the buffers."""
+        for mask in self.masks:
+            mask.check()
         point = np.require(point, self.dtype, "W")
         buffers = point[self.d :] if len(point) > self.d else self.training_mode.start
         return self.model.holding(tensor_of(point[: self.d]), tensor_of(buffers))
+
+    @property
+    def masks(self) -> list[Mask]:
+        return self.model.masks
 
     # --- training ---
 

@@ -21,21 +21,30 @@ def _is_adapter(layer: nn.Module) -> bool:
 
 
 def _frozen_layers(module: nn.Module) -> Iterator[nn.Module]:
-    """Yield the parts of a training module on which `eval` was called.
+    """Yield the parts of a training module that stay in evaluation mode: single layers, and parts that do not learn.
 
-    A part that has training layers or adapters inside is not among them: it is a loaded model with additions.
+    `from_pretrained` leaves a whole model in evaluation mode. So a part trains if its inner layers learn or train.
     """
     for child in module.children():
         if child.training:
             yield from _frozen_layers(child)
-        elif not any(layer.training or _is_adapter(layer) for layer in child.modules()):
+        elif not _is_adapter(child) and not any(map(_is_active, _inner_layers(child))):
             yield child
+
+
+def _inner_layers(layer: nn.Module) -> Iterator[nn.Module]:
+    for child in layer.children():
+        yield from child.modules()
+
+
+def _is_active(layer: nn.Module) -> bool:
+    return layer.training or any(parameter.requires_grad for parameter in layer.parameters(recurse=False))
 
 
 class Modes:
     """Switches a module as a plain loop does: to training mode once, and out of it only for an evaluation.
 
-    A layer that the user has put into evaluation mode, beside training ones, stays so.
+    A single layer that the user has put into evaluation mode, beside training ones, stays so.
     A layer may override `train` to do more than set its flag, as an adapter does that merges into a frozen weight.
     """
 

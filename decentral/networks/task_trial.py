@@ -49,11 +49,12 @@ def try_task(problem: TaskProblem) -> None:
 def check_names(problem: TaskProblem) -> None:
     """Raise ProblemError unless the names of metrics and scores differ, and `maximize` has only these."""
     for name in problem.score_names:
-        if name in problem.metric_names:
+        if {name, problem.recorded_name(name)} & {*problem.metric_names}:
             raise ProblemError(f'Task: "{name}" is the name of a score and of the loss or a metric: rename one')
+    known = (*problem.metric_names, *problem.score_names)
     for name in problem.task.maximize:
-        if name not in problem.test_names:
-            raise ProblemError(f"Task: maximize has the {unknown('metric', name, problem.test_names)}")
+        if name not in known:
+            raise ProblemError(f"Task: maximize has the {unknown('metric', name, known)}")
 
 
 def _first_request(problem: TaskProblem) -> Request:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 import numpy as np
@@ -96,6 +96,11 @@ class NeuralProblem(Problem):
     training_mode: Mode | None = None
     optimizer_rule = OptimizerRule()
 
+    @property
+    def masks(self) -> Sequence[Any]:
+        """The `task_masks.Mask` of each parameter with entries that no round may change, such as pruned weights."""
+        return ()
+
     def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
         """Return the minibatch gradients in training mode, shape (n, d).
 
@@ -143,3 +148,16 @@ class NeuralProblem(Problem):
         """Return NaN for all curvature constants, because a network has no bound that gives a useful step size."""
         unknown = np.full(self.n, np.nan)
         return unknown, unknown, unknown
+
+
+def masked_entries(problem: Problem, rows: Array) -> list[tuple[Any, Any]]:
+    """Return each of the problem's `masks` with a copy of its entries in these models."""
+    if not isinstance(problem, NeuralProblem):
+        return []
+    return [(mask, mask.read(rows)) for mask in problem.masks]
+
+
+def restore_masked(rows: Array, entries: list[tuple[Any, Any]]) -> None:
+    """Write a result of `masked_entries` into as many models."""
+    for mask, values in entries:
+        mask.write(rows, values)

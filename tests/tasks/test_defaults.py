@@ -82,6 +82,15 @@ def test_a_loaded_model_trains_also_with_adapters():
     assert all(modes_in_training(nn.Sequential(loaded.append(nn.Linear(2, 1)))))
 
 
+def test_a_loaded_body_under_a_new_head_trains_unless_it_is_frozen():
+    def with_head(learns):
+        body = nn.Sequential(nn.BatchNorm1d(2), nn.Dropout()).requires_grad_(learns).eval()
+        return nn.Sequential(body, nn.Linear(2, 1))
+
+    assert all(modes_in_training(with_head(learns=True)))
+    assert modes_in_training(with_head(learns=False)) == [True, False, False, False, True]
+
+
 def network(loss, y, estimator="full"):
     problem = {"name": "torch", "model": "job.py:line", "loss": loss}
     keys = {"data": (np.linspace(-1, 1, len(y))[:, None], y), "problem": problem, "estimator": estimator, "rounds": 200}

@@ -10,8 +10,10 @@ from safetensors.torch import load_file
 from sklearn.metrics import f1_score
 
 import decentral
-from decentral.errors import ProblemError, RunWarning
+from decentral.errors import ConfigError, ProblemError, RunWarning
 from decentral.neighborhood.ranks import Ranks
+from decentral.networks.task_problem import TaskProblem
+from decentral.runner.running import output
 from tests.tasks import jobs
 
 
@@ -45,18 +47,31 @@ def test_the_keys_of_a_dictionary_are_columns(scores):
 @pytest.mark.core
 def test_a_score_of_sites_is_their_mean_weighted_by_samples():
     task = replace(at_sites(), maximize=["f1"])
-    outcome = jobs.run(task, ["problem.eval_batch=4"], record={"best": "test_f1", "every": 1})
+    outcome = jobs.run(task, ["problem.eval_batch=4"], record={"best": "test_f1_site_mean", "every": 1})
+    assert "test_f1" not in outcome.row and "test_f1_site_mean" in outcome.record["maximize"]
     tests = [task.test(agent) for agent in range(4)]
     each = [scores["f1"] for scores in scores_of(task, decentral.export(outcome, best=True), tests)]
     expected = np.average(each, weights=list(map(len, tests)))
     assert outcome.record["best"]["value"] == pytest.approx(expected, rel=1e-12) != np.mean(each)
 
 
+def test_a_run_of_an_earlier_release_keeps_the_names_of_its_scores(monkeypatch):
+    keys = {"record": {"best": "test_f1", "every": 1}}
+    with pytest.raises(ConfigError, match='use "test_f1_site_mean"'):
+        jobs.run(at_sites(), **keys)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(TaskProblem, "recorded_name", lambda problem, name: name)
+        earlier_release.setattr(output, "version", lambda: "0.17.0")
+        jobs.run(at_sites(), **keys)
+    continued = jobs.run(at_sites(), resume=True, rounds=6, **keys)
+    assert np.isfinite(continued.trace["test_f1"]).tolist() == [True] * 7
+
+
 def test_a_site_without_the_score_is_left_out():
     def size(predictions, targets):
         return {3: {}, 7: {"size": math.nan}}.get(len(targets), {"size": len(targets)})
 
-    assert jobs.run(at_sites(size)).row["test_size"] == pytest.approx((11 * 11 + 15 * 15) / (11 + 15))
+    assert jobs.run(at_sites(size)).row["test_size_site_mean"] == pytest.approx((11 * 11 + 15 * 15) / (11 + 15))
 
 
 def test_names_that_come_or_go_are_reported():
@@ -95,5 +110,5 @@ def test_ranks_compute_the_scores_of_one_process(tmp_path):
     spread = jobs.run(at_sites(), out=f"{out}/ranks", **keys)
     if ranks.rank == 0:
         alone = decentral.run(jobs.configured(at_sites(), out=f"{out}/one", **keys), ranks=Ranks(), try_remedies=False)
-        for name in "test_f1", "test_hits", "test_f1_agents":
+        for name in "test_f1_site_mean", "test_hits_site_mean", "test_f1_site_mean_agents":
             assert spread.row[name] == pytest.approx(alone.row[name], rel=1e-12)

@@ -65,8 +65,9 @@ def test_sites_without_test_samples_do_not_count(where, tmp_path):
     keys = {"out": shared(tmp_path), "graph": "star:9", "rounds": 1, "record": {"metrics": ["test", "test_agents"]}}
     row = jobs.run(problem=problem(range(9), testers=[8]), **keys).row
     expected = jobs.run(problem=problem(range(9), testers=[8], common_test=True), **keys).row
-    for name in ("test_loss", "test_output", "test_largest", "test_loss_agents"):
+    for name in ("test_loss", "test_output", "test_loss_agents"):
         assert row[name] == pytest.approx(expected[name])
+    assert row["test_largest_site_mean"] == pytest.approx(expected["test_largest"])
     with pytest.raises(ProblemError, match="test has no samples for any agent"):
         jobs.run(problem=problem(range(9), testers=[]), **keys)
 
