@@ -36,7 +36,7 @@ from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
 from decentral.neighborhood import Neighborhood
-from decentral.problems.neural import NeuralProblem
+from decentral.problems.neural import NeuralProblem, masked_entries, restore_masked
 from decentral.state import Agents, Array, aligned_copy, rows
 
 if TYPE_CHECKING:
@@ -277,7 +277,9 @@ def rounds(
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
+            masked = masked_entries(setup.problem, state.x)
             state = method.round(state, k - setup.first, hood, gradients)
+            restore_masked(state.x, masked)
             hood.defers = False
             if undo is not None:
                 undo(state)

@@ -12,6 +12,7 @@ from decentral.metrics.mean_model import COLUMNS, Averaging, Travel
 from decentral.metrics.running_statistics import RunningStatistics
 from decentral.metrics.snapshots import Snapshot, saves_memory
 from decentral.problems.base import Problem
+from decentral.problems.neural import masked_entries, restore_masked
 from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
@@ -66,15 +67,18 @@ class SharedModels:
             return None
         common = self.hood.take(state.common[:1])
         sends_last_cycle = k == self.last_round and self.last_cycle is not None
-        if copy or sends_last_cycle:
+        masked = masked_entries(self.problem, x[:1])
+        if copy or sends_last_cycle or masked:
             common = common.copy()
         if sends_last_cycle:
             self._averaging.refine(common, x, k, self.last_cycle)
+        restore_masked(common, masked)  # The common model has the compressor's error in them.
         return common
 
     def means_of(self, x: Array, snapshots: list[Snapshot]) -> Mean:
         """Return the means of flushed snapshots (K, n, d), and keep that of a single one. COLLECTIVE."""
         found = self._average(x, snapshots)
+        restore_masked(found.models, masked_entries(self.problem, x[:, 0]))
         if len(snapshots) == 1:
             self.mean = found
         return found

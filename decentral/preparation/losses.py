@@ -57,6 +57,8 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, readin
     if e.weights_by_samples and can_weight and can_pool(problem):
         samples = hood.sum(np.array([float(problem.sizes.sum())]))[0]
         problem.mean_size = float(samples) / graph.n_agents
+    if reading.begun_by:
+        e.kind.continue_run_of(reading.begun_by, problem)
     e.kind.prepare(problem, e, ranks, hood.device)
     return losses
 

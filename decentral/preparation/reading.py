@@ -9,6 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from decentral import logs, problems
+from decentral._version import __version__
 from decentral.data.table_migration import LENIENT_READER, READER
 from decentral.experiment import Experiment
 from decentral.problems.sparse_coordinates import AnyCoordinates, restored
@@ -27,6 +28,7 @@ class Reading:
         graph_folder: The folder whose run.json describes the graph of a graph file.
         coordinates: With problem.precondition, those of the state that the run continues from.
         is_continued: Whether there is such a state, of a run that may be preconditioned.
+        begun_by: The version that began the run of a task, if it was another.
     """
 
     first_reader: bool = False
@@ -34,6 +36,7 @@ class Reading:
     graph_folder: Path | None = None
     coordinates: AnyCoordinates | None = None
     is_continued: bool = False
+    begun_by: str = ""
 
     @classmethod
     def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
@@ -50,7 +53,10 @@ class Reading:
         if checkpoint.coordinates:
             coordinates = restored(checkpoint.coordinates)
         is_continued = bool(problems.preconditioning_of(e.problem))
-        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates, is_continued)
+        begun_by = checkpoint.begun_by or checkpoint.version
+        if not e.kind.is_task or begun_by == __version__:
+            begun_by = ""
+        return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates, is_continued, begun_by)
 
     def applied(self, e: Experiment) -> Experiment:
         """Return the experiment with this `reader`, and tell the user of any older reading."""

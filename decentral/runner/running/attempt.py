@@ -23,6 +23,7 @@ from decentral.metrics.rows import largest
 from decentral.metrics.running_statistics import statistics_of
 from decentral.neighborhood.error_tally import ErrorTally
 from decentral.neighborhood.stragglers import Patience
+from decentral.problems.neural import masked_entries, restore_masked
 from decentral.runner.judging.final_checks import End
 from decentral.runner.judging.health import finite
 from decentral.runner.judging.judge import Judge
@@ -485,6 +486,7 @@ class Attempt:
             self.x = self.metrics.snapshots.final_models(-1)
         elif self.metrics.shared.travel is Travel.COMMON:
             self.x = self.state.common
+            restore_masked(self.x, masked_entries(self.setup.problem, self.state.x))
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         return ending
 
