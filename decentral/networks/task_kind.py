@@ -125,9 +125,7 @@ class TaskKind(ModuleKind):
             task_trial.check_names(problem)
         problem.data_facts = _data_facts(e, problem.task, [agent["holding"] for agent in agents])
         if isinstance(compressor_of(e.method()[0]), Eden):
-            from decentral.networks import task_masks  # imports PyTorch
-
-            task_masks.find(problem, ranks)
+            task_trial.find_masks(problem, ranks)
         _warn_of_recipe(problem, e, ranks)
         if _has_gradient_metric(e.metrics):
             _warn_of_gradient_floor(problem, e, ranks)

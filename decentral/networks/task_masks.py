@@ -6,8 +6,7 @@ puts the masked entries back after each round.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 from zlib import crc32
 
 import torch
@@ -18,13 +17,6 @@ from decentral.networks.task import users_code
 from decentral.networks.tensors import tensor_of
 from decentral.registry.seeding import seeded
 from decentral.state import Array
-
-if TYPE_CHECKING:
-    from decentral.neighborhood.ranks import Ranks
-    from decentral.networks.task_problem import TaskProblem
-
-PROBED_SAMPLES = 2
-"""The samples of each agent whose gradient shows whether a mask holds. BatchNorm needs two."""
 
 
 @dataclass
@@ -44,6 +36,10 @@ class Mask:
     columns: slice
     is_masked: Tensor
     is_broken: Tensor | bool = False
+
+    @property
+    def fingerprint(self) -> int:
+        return crc32(self.is_masked.cpu().numpy().tobytes(), self.entries.start)
 
     def watch(self) -> None:
         """Note whether the parameter's gradient respects the mask."""
@@ -68,25 +64,7 @@ class Mask:
         part.copy_(torch.where(self.is_masked.to(part.device), values.to(part), part))
 
 
-def find(problem: TaskProblem, ranks: Ranks) -> None:
-    """Give the problem's model the masks that hold for all agents. COLLECTIVE."""
-    model = problem.model
-
-    def probe() -> dict[str, int]:
-        model.masks = _declared(model.module, model.parameters)
-        if model.masks:  # A padding row has a gradient if the output layer shares the embedding.
-            _take_gradients(problem)
-        return {mask.name: _fingerprint(mask) for mask in model.masks if not mask.is_broken}
-
-    found = ranks.all_gather(ranks.together(probe))
-    model.masks = [mask for mask in model.masks if all(own.get(mask.name) == _fingerprint(mask) for own in found)]
-
-
-def _fingerprint(mask: Mask) -> int:
-    return crc32(mask.is_masked.cpu().numpy().tobytes(), mask.entries.start)
-
-
-def _declared(module: nn.Module, parameters: dict[str, nn.Parameter]) -> list[Mask]:
+def declared(module: nn.Module, parameters: dict[str, nn.Parameter]) -> list[Mask]:
     """Return the masks that follow from the module, without any data."""
     padding_rows = {}
     for layer in module.modules():
@@ -122,14 +100,3 @@ def _masked_by_hooks(parameter: nn.Parameter) -> Tensor:
     if len(zeros) == 2 and zeros[0].equal(zeros[1]):
         return zeros[0]
     return torch.zeros_like(parameter, dtype=torch.bool)
-
-
-def _take_gradients(problem: TaskProblem) -> None:
-    """Compute a gradient of each local agent, which the masks watch."""
-    model = problem.model
-    for i in range(problem.n):
-        [request] = problem.loss_requests(i, PROBED_SAMPLES, PROBED_SAMPLES)
-        request = replace(request, indices=(request.indices * 2)[:PROBED_SAMPLES], micro_batches=(PROBED_SAMPLES,))
-        [(_, batch)] = problem.reader.read([request])
-        with model.modes.switched(training=True), model.holding(model.start, model.buffers.start_row, training=True):
-            model.gradients(problem.terms([batch], request))

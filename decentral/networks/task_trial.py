@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -14,6 +14,9 @@ from decentral import logs
 from decentral.errors import ProblemError, unknown
 from decentral.networks.task_problem import TaskProblem
 from decentral.networks.task_shares import Request
+
+if TYPE_CHECKING:
+    from decentral.neighborhood.ranks import Ranks
 
 log = logs.Logger(__name__)
 SAMPLES = 8
@@ -55,6 +58,33 @@ def check_names(problem: TaskProblem) -> None:
     for name in problem.task.maximize:
         if name not in known:
             raise ProblemError(f"Task: maximize has the {unknown('metric', name, known)}")
+
+
+def find_masks(problem: TaskProblem, ranks: Ranks) -> None:
+    """Give the problem's model the masks that hold for all agents. COLLECTIVE."""
+    from decentral.networks import task_masks  # imports PyTorch
+
+    model = problem.model
+
+    def probe() -> dict[str, int]:
+        model.masks = task_masks.declared(model.module, model.parameters)
+        if model.masks:  # A padding row has a gradient if the output layer shares the embedding.
+            for i in range(problem.n):
+                _take_gradient(problem, i)
+        return {mask.name: mask.fingerprint for mask in model.masks if not mask.is_broken}
+
+    found = ranks.all_gather(ranks.together(probe))
+    model.masks = [mask for mask in model.masks if all(own.get(mask.name) == mask.fingerprint for own in found)]
+
+
+def _take_gradient(problem: TaskProblem, i: int) -> None:
+    """Compute a gradient of local agent i on two samples, as BatchNorm needs them. A single sample is repeated."""
+    model = problem.model
+    [request] = problem.loss_requests(i, 2, 2)
+    request = replace(request, indices=[request.indices[0], request.indices[-1]], micro_batches=(2,))
+    [(_, batch)] = problem.reader.read([request])
+    with model.modes.switched(training=True), model.holding(model.start, model.buffers.start_row, training=True):
+        model.gradients(problem.terms([batch], request))
 
 
 def _first_request(problem: TaskProblem) -> Request:
