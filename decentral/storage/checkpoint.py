@@ -101,6 +101,7 @@ class Checkpoint(Struct, eq=False):
         scale, errors, misses: The values of `runner.judging.course.Course`.
         approach, gradient_bound: What `runner.judging.target_checks.TargetChecks` has stored.
         coordinates: With problem.precondition, the fields of the `Coordinates` in which the state is given.
+        overtime: The fields of `Overtime`, if the run has met its target and goes on.
         rows: The last rows of the trace, if a target ended the run a few rounds before this state.
         origin: The digest that the function `origin` returns.
         version: The version of decentral that wrote the checkpoint.
@@ -174,6 +175,7 @@ class Checkpoint(Struct, eq=False):
     approach: dict[str, Any] = field(default_factory=dict)
     gradient_bound: Array | None = None
     coordinates: Mapping[str, Array] = field(default_factory=dict)
+    overtime: dict[str, Any] = field(default_factory=dict)
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -334,7 +336,7 @@ FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
     "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times", "plan", "is_rough",
-    "misses", "approach",
+    "misses", "approach", "overtime",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

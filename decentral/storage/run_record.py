@@ -38,6 +38,8 @@ class Cause(StrEnum):
     DRIFT = "drift"
     """The mean model has learned, but the agents' own models are far worse."""
     OVERFITTING = "overfitting"
+    INACCURATE = "inaccurate"
+    """The target was met, but the run ended before the coefficients of a wide table were accurate."""
     LOOSE_TARGET = "loose_target"
     """The target was met with little or no training."""
 
@@ -330,6 +332,8 @@ class RunRecord(JsonObject):
         """The reason why the final models may be inaccurate, or an empty string. It completes the sentence "The run ..."."""
         if self.status == "diverged" and not self.has_models:
             return "has diverged, so its final model is not a fit of the data"
+        if self.cause == Cause.INACCURATE:
+            return f"ended in round {self.rounds_run}, before its coefficients were accurate"
         if self.target and self.status != "target":
             return f"ended in round {self.rounds_run} without reaching its target, so its model may be inaccurate"
         return ""

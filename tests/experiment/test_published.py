@@ -125,6 +125,7 @@ def test_first_steps_are_those_of_the_papers(name, l1, tmp_path):
         before, x = x, prox(z)
     experiment = decentral.configure(
         published=True,
+        objective="benchmark",
         graph="ring:4",
         x0=start,
         out=str(tmp_path),

@@ -113,6 +113,9 @@ def test_the_bits_are_the_same_on_any_number_of_ranks(tmp_path):
 
 def test_a_run_with_more_columns_than_rows_warns_of_a_loose_target(tmp_path):
     data = {"X": sparse.csr_array(X[:100]), "y": LABELS["logistic"][:100]}
+    pooled = decentral.run(job(tmp_path / "pooled", data=data, target={"grad_norm_sq_worst": 1e-5}))
+    assert pooled.status == "target" and pooled.row["grad_norm_sq_worst"] < 1e-7 and not pooled.record["warnings"]
+    data["objective"] = "benchmark"
     with pytest.warns(RunWarning, match="152 columns and only 100 rows"):
         decentral.run(job(tmp_path / "loose", data=data, target={"grad_norm_sq_worst": 1e-5}))
     assert not decentral.run(job(tmp_path / "tight", data=data, target={"grad_norm_sq_worst": 1e-22})).record[

@@ -22,6 +22,7 @@ X = RNG.normal(size=(60, 3)) * [1, 4, 0.1] + [0, 9, 1]
 SCORE = X @ [1, 0.25, -10] + 8 + RNG.normal(size=60)
 LABELS = {0: SCORE, 2: np.where(SCORE > 0, "high", "low"), 3: np.array(["c", "a", "b"])[np.digitize(SCORE, [-1, 1])]}
 JOB = {"graph": "path:3", "algorithm": "nids", "estimator": "full", "step_size": 0.005, "rounds": 10, "l2": 0.1}
+JOB["precondition"] = False
 SOLVE = {"step_size": 0.7, "rounds": 300, "every": 300}
 
 

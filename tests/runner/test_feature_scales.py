@@ -20,7 +20,7 @@ X = RNG.normal(size=(2000, 4))
 Y = (X @ [1, -1, 1, 1] + RNG.normal(size=2000) > 0).astype(int)
 RARE = (np.arange(2000)[:, None] < [1, 3, 30]).astype(float)
 THIN = X * (RNG.random(X.shape) < 0.2)
-KEYS = {"algorithm": "nids", "step_size": 1e-9, "graph": "star:3", "rounds": 1, "l2": 1e-3}
+KEYS = {"algorithm": "nids", "step_size": 1e-9, "graph": "star:3", "rounds": 1, "l2": 1e-3, "precondition": False}
 
 
 @pytest.fixture(autouse=True)
@@ -105,6 +105,7 @@ def test_the_commands_name_the_column_once(command):  # noqa: F811
     np.savetxt("t.csv", np.c_[X * [1, 1, 1e3, 1], Y], delimiter=",", header="a,b,income,d,label", comments="")
     Path("job.toml").write_text(
         'rounds = 1\ngraph = "ring:3"\ndata.path = "t.csv"\nalgorithm = { name = "nids", step_size = 1e-6 }'
+        "\nproblem.precondition = false"
     )
     for name in ("show", "run"):
         _, out, err = command(name, "job.toml")
@@ -116,7 +117,7 @@ import warnings, numpy as np, pytest, decentral
 from mpi4py import MPI
 rank = MPI.COMM_WORLD.rank
 X = np.random.default_rng(rank).normal(size=([40, 90, 1][rank], 3))
-keys = dict(problem="least-squares", algorithm="nids", step_size=1e-7, graph="ring:3", rounds=1)
+keys = dict(problem="least-squares", algorithm="nids", step_size=1e-7, precondition=False, graph="ring:3", rounds=1)
 
 def run(X, y):
     with warnings.catch_warnings(record=True) as caught:

@@ -31,6 +31,7 @@ def job(out, method="lt-admm-cc", target=None, **keys):
         out=str(out),
         rounds="auto",
         published=True,
+        objective="benchmark",
         graph=nx.lollipop_graph(4, 2),
         data=(X, Y, OWNERS),
         l2=L2,

@@ -24,7 +24,7 @@ from decentral.experiment.remedy import as_options
 from decentral.metrics.names import ERRORS
 from decentral.runner.judging import findings
 from decentral.runner.judging.remedies import Change, against_drift, first_guess, remedies
-from decentral.runner.outcome import Outcome
+from decentral.runner.outcome import Outcome, Reason
 from decentral.runner.progress import Silent, Watch
 from decentral.storage.records import Row
 from decentral.storage.run_record import Advice, Cause, RunRecord
@@ -80,6 +80,8 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
             )
         case Cause.OUT_OF_ROUNDS:
             return _setting(f"{what}. To let it decide when to stop, use", {"rounds": "auto"})
+        case Cause.INACCURATE:
+            return _setting(f"{what}: {_against_inaccuracy(record)}, or raise problem.l2", {})
         case Cause.SOLVED:
             return _setting(f"{what}. Change the model or the data, or use", _met_levels(e, outcome.row, 1.001))
         case Cause.ROUNDING if record.dtype != "float64":
@@ -94,6 +96,14 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
             return _setting(f"{what}. To keep the best model, use", {"record.best": "test_loss"})
         case _:
             return _against_drift(e, record, None)
+
+
+def _against_inaccuracy(record: RunRecord) -> str:
+    if record.attempts[-1].reason == Reason.FINISHED:
+        return "allow more rounds"
+    if record.dtype != "float64":
+        return 'set dtype = "float64"'
+    return "choose another method"
 
 
 def _met_levels(e: Experiment, row: Row, margin: float) -> dict[str, object]:

@@ -20,7 +20,7 @@ from decentral import logs
 from decentral.errors import ConfigError, Notice, Topic
 from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
-from decentral.runner.judging import final_checks, findings, health, hindsight, task_faults
+from decentral.runner.judging import coefficient_error, final_checks, findings, health, hindsight, task_faults
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
@@ -37,6 +37,8 @@ FAR_LONGER = 10
 """A run warns if its forecast is this multiple of the rounds that it expected."""
 FUTILE_RESTARTS = 2
 """With rounds = "auto", a run ends after so many restarts in a row that stall without halving the least error."""
+FURTHER_FALL = 100.0
+"""The factor by which the error is taken to need to fall if the coefficients are inaccurate at the target."""
 STALLS = (Reason.STALLED, Reason.ERROR_REGREW)
 
 Refinement = Callable[[Array, float], float | None]
@@ -61,6 +63,7 @@ class Judge:
         self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
         self._progress_rules = self._choose_progress_rules()
         self._final_rules = final_checks.rules_for(experiment, output.setup)
+        self._needs_accuracy = refinement is None and coefficient_error.goes_on(experiment, output.setup)
 
     def _choose_progress_rules(self) -> list[health.Rule]:
         course = self.course
@@ -81,13 +84,15 @@ class Judge:
         with self.output.overhead.counting("metrics"):
             if ending := health.first_ending(self._divergence_rules, index, row):
                 return ending
+            if self.output.overtime is not None:
+                return self._examine_in_overtime(index, row, self.output.overtime)
             if self.stopping.lacking(row):
                 row |= self._worst_at_target(index, row)
             if self.stopping.is_reached(row):
                 self._refine_target(index, row)
             if self.stopping.is_reached(row):
                 self._follow_best(row)
-                return Ending(Reason.TARGET_REACHED, int(row["round"]))
+                return self._ending_at_target(index, row)
             self.checks.note_miss(row)
             if not self.output.records(int(row["round"])):
                 return None
@@ -96,6 +101,39 @@ class Judge:
             if is_at_limit or (ending and self.leaves_models(ending)):
                 row |= self.stopping.worst(row, self.output.metrics.models_of(index))
         return ending or self._follow_best(row)
+
+    def _ending_at_target(self, index: int, row: Row) -> Ending | None:
+        """End the attempt at a row that meets the target, unless its coefficients must become more accurate."""
+        output = self.output
+        k = int(row["round"])
+        if self._needs_accuracy:
+            models = output.metrics.models_of(index)
+            output.has_accurate_coefficients = coefficient_error.is_accurate(self.experiment, output.setup, models)
+        if output.has_accurate_coefficients or not self._needs_accuracy:
+            return Ending(Reason.TARGET_REACHED, k)
+        if output.overtime is None:
+            log.info(
+                f"round {k} meets the target. The run goes on until the coefficients of the wide table are accurate"
+            )
+            output.overtime = coefficient_error.Overtime(dict(self.experiment.target), k)
+            self.checks.end()
+        output.overtime.note_miss(k)
+        return None
+
+    def _examine_in_overtime(self, index: int, row: Row, overtime: coefficient_error.Overtime) -> Ending | None:
+        """A stall now ends the run, since a restart would lose the first round at the target."""
+        k = int(row["round"])
+        if not self.output.records(k):
+            return None
+        is_tested = k >= overtime.next_test or k == self.output.end
+        if is_tested or k == overtime.first:
+            row |= self.stopping.worst(row, self.output.metrics.models_of(index))
+        early_ending = self._follow_best(row)
+        if is_tested and self.stopping.is_reached(row) and (ending := self._ending_at_target(index, row)):
+            return ending
+        if k != overtime.first and (stall := self._check_progress(index, row)):
+            return Ending(Reason.OUT_OF_REACH, k, stall.detail, Cause.INACCURATE)
+        return early_ending
 
     def _refine_target(self, index: int, row: Row) -> None:
         """Let an estimator lower the target that a row has met."""
@@ -123,7 +161,7 @@ class Judge:
         if not self._progress_rules or not self.course.note(row):
             return None
         ending = health.first_ending(self._progress_rules, index, row)
-        if ending is None and self.experiment.has_auto_rounds:
+        if ending is None and self.experiment.has_auto_rounds and self.output.overtime is None:
             self._warn_if_late(row)
         return ending
 
@@ -144,6 +182,8 @@ class Judge:
         """Return the rounds from the latest row to the target, at the measured rate, or infinity if they are unknown."""
         if not self.experiment.has_auto_rounds or not row:
             return math.inf
+        if self.output.overtime is not None:
+            return self.course.rounds_to_fall(FURTHER_FALL)
         return self.course.forecast(row, self.stopping.suspected)
 
     def _warn_if_late(self, row: Row) -> None:
@@ -179,6 +219,9 @@ class Judge:
 
     def after_last_round(self, end: End) -> Ending:
         """Return the ending of an attempt that has made all its rounds."""
+        if self.output.overtime is not None:
+            why = f"round {end.round}: the coefficients are not accurate, though round {self.output.overtime.first} met the target"
+            return Ending(Reason.FINISHED, end.round, why, Cause.INACCURATE)
         with self.output.overhead.counting("metrics"):
             for rule in self._final_rules:
                 if ending := rule(self.course, end):
@@ -196,7 +239,7 @@ class Judge:
                 ending = task_faults.with_true_cause(ending, output.setup)
         if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
             return ending
-        if ending.reason is Reason.TARGET_REACHED and output.row_rounds.thins_out:
+        if (ending.reason is Reason.TARGET_REACHED or output.overtime) and output.row_rounds.thins_out:
             output.record.last_miss = self.checks.approach.last_miss
         entry = output.attempts[-1]
         if ending.reason in STALLS and self.course.errors:

@@ -20,7 +20,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.run_length import LATE_SPACING, RowRounds
+from decentral.algorithms.run_length import LATE_SPACING, UNLIMITED, RowRounds
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import WORST
 from decentral.runner.judging.course import Course
@@ -121,6 +121,10 @@ class TargetChecks:
         self.target[OF_MEAN] = level
         self.approach.largest_factor *= ratio
         self.approach.least_factor *= ratio
+
+    def end(self) -> None:
+        """Make no further check, because the first round at the target is known."""
+        self.approach.next_check = UNLIMITED
 
     def note_miss(self, row: Row) -> None:
         """Take a row or a plain check that has missed the target, and set the next check."""

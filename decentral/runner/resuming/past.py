@@ -41,7 +41,8 @@ def stored_rows(checkpoint: Checkpoint, last: int, row_rounds: RowRounds) -> dic
     rows = {int(row["round"]): row for row in found if row["round"] < last}
     own_rounds = row_rounds.before(last)
     if all(k in rows for k in own_rounds):
-        return {k: rows[k] for k in own_rounds}
+        kept = {*own_rounds, checkpoint.overtime.get("first")}
+        return {k: row for k, row in rows.items() if k in kept}
     return rows
 
 
@@ -86,7 +87,7 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
             continue
         if record.target != e.target and not e.target.keys() <= row.keys():
             return "its trace lacks the metric of the target"
-        if reached(row, e.target, maximized):
+        if reached(row, e.target, maximized) and checkpoint.overtime.get("target") != e.target:
             return f"this run reaches its target in round {k}"
         best.update(row)
         if needs_patience and best.ends_run:

@@ -114,6 +114,8 @@ class Output:
             self.end = experiment.max_rounds - spent_rounds(attempts[:-1])
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
         self.metrics = metrics
+        self.overtime = coefficient_error.Overtime.of(start, experiment)
+        self.has_accurate_coefficients = False
         past = take_over(experiment, setup, metrics, ranks, start)
         self.best = past.best
         self.first_row = past.first_row
@@ -232,7 +234,7 @@ class Output:
 
     def records(self, k: int) -> bool:
         """Whether the trace has a row for round k."""
-        return k in self.row_rounds or k == self.end
+        return k in self.row_rounds or k == self.end or (self.overtime is not None and k == self.overtime.first)
 
     def traffic(self) -> Traffic:
         """Sum the traffic counters over all ranks. COLLECTIVE."""
@@ -288,6 +290,7 @@ class Output:
                 first_reader=setup.data is not None and setup.data.first_reader,
                 reader=setup.data.dataset.parameters.get("reader", READER) if setup.data else "",
                 coordinates=setup.coordinates.arrays() if setup.coordinates else {},
+                overtime=self.overtime.stored() if self.overtime and not self.has_accurate_coefficients else {},
                 restart=self.attempts[-1].restart, **traffic._asdict(), **facts,
             )  # fmt: skip
             errors = [(rank, why) for rank, (_, why) in enumerate(reports) if why]
@@ -390,6 +393,7 @@ class Output:
                 model_norm = final.norm_of_mean(x, hood)
         if x is not None and status in DONE:
             self.warnings += self._warn_of_other_mean(x)
+        if x is not None and status in DONE and not (self.has_accurate_coefficients or self.overtime):
             with self.overhead.counting("storage"):
                 self.warnings += coefficient_error.warnings(self.experiment, self.setup, x)
         traffic = self.traffic()
