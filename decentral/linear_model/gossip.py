@@ -25,9 +25,10 @@ from decentral.linear_model import messages
 from decentral.linear_model.pooling import on_each
 from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
+from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.random import long_words
 from decentral.runner import Outcome
-from decentral.runner.driver import ForFit, run_for_fit
+from decentral.runner.driver import run_for_fit
 from decentral.runner.models.linear_model import coefficients
 from decentral.state import Array
 
@@ -59,7 +60,7 @@ class Result:
     rounds: int
 
 
-def run(rows: Rows, keys: dict[str, Any], fit: ForFit, tolerance: float, ranks: Ranks) -> Result:
+def run(rows: Rows, keys: dict[str, Any], coordinates: AnyCoordinates, tolerance: float, ranks: Ranks) -> Result:
     """Run until the gradient norm is at most `tolerance`. COLLECTIVE.
 
     `keys` are further arguments of `configure`.
@@ -74,7 +75,7 @@ def run(rows: Rows, keys: dict[str, Any], fit: ForFit, tolerance: float, ranks: 
             "out": out,
         }
         experiment = on_each(ranks, lambda: _experiment(keys, rows, ranks))
-        outcome = run_for_fit(experiment, ranks, fit)
+        outcome = run_for_fit(experiment, ranks, coordinates)
         _raise_if_interrupted(outcome)
         return Result(**ranks.share(lambda: _read_result(outcome, keys["data"]["intercept"])))
 

@@ -12,7 +12,6 @@ from decentral.linear_model import gossip
 from decentral.linear_model.objective import Objective
 from decentral.linear_model.rows import Rows
 from decentral.problems.accuracy import ACCURACY, Goal, Minimum, minimize
-from decentral.runner.driver import ForFit
 from decentral.state import Array
 
 ACCURACY_BY_TOLERANCE = 5e3
@@ -50,8 +49,8 @@ def by_newton(objective: Objective, goal: Goal, outputs: int) -> Solution:
 def by_gossip(objective: Objective, goal: Goal, rows: Rows, keys: dict[str, Any], is_wide: bool) -> Solution:
     """Run to the tolerance. If the check of the result finds it inaccurate, its Newton steps finish the fit. COLLECTIVE."""
     most_rounds = goal.most_steps - min(KEPT_FOR_NEWTON, goal.most_steps // 2)
-    fit = ForFit(objective.coordinates, lambda *_: None)
-    result = gossip.run(rows, keys | {"max_rounds": most_rounds}, fit, goal.tolerance, objective.sums.ranks)
+    keys = keys | {"max_rounds": most_rounds}
+    result = gossip.run(rows, keys, objective.coordinates, goal.tolerance, objective.sums.ranks)
     if is_wide:
         goal = replace(goal, tolerance=goal.tolerance * WIDE_TOLERANCE)
     return _finished(objective, goal, result.model, result.rounds)

@@ -21,8 +21,6 @@ from decentral.state import Array
 
 ACCURACY = 5e-4
 """The relative error of the coefficients and of the scores that is accepted."""
-MARGIN = 0.2
-"""A run that must go on aims at this share of the accepted error, because the slowest directions converge last."""
 TRUSTED = 0.3
 """The change of a sample's log-odds up to which its curvature counts as constant."""
 ROUNDING = 1e-14
@@ -79,15 +77,6 @@ def error_of(objective: LinearObjective, x: Array) -> float:
     """Return the error of the model x (d,), or `ACCURACY` if a bound shows that it is smaller. COLLECTIVE."""
     model = x.astype(np.float64).reshape(-1, objective.coordinates.features)
     return minimize(objective, model, Goal(math.inf, ACCURACY, most_steps=0)).error
-
-
-def lower_target(objective: LinearObjective, x: Array, squared_norm: float) -> float | None:
-    """Return the squared gradient norm to which a run should go on from x, or None if it should end. COLLECTIVE."""
-    error = error_of(objective, x)
-    norm = math.sqrt(squared_norm)
-    if error <= ACCURACY or norm <= ROUNDING:
-        return None
-    return max(norm * MARGIN * ACCURACY / min(error, 1.0), ROUNDING / 2) ** 2
 
 
 @dataclass

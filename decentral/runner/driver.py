@@ -16,7 +16,7 @@ import sys
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -37,7 +37,7 @@ from decentral.preparation.reading import Reading
 from decentral.preparation.trace import metrics_of
 from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.runner.judging import advice
-from decentral.runner.judging.judge import Judge, Refinement
+from decentral.runner.judging.judge import Judge
 from decentral.runner.models.own_model import own_model
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.progress import Silent, Watch
@@ -118,20 +118,13 @@ def run(
         return run_as_requested(experiment, request, watch, ranks, try_remedies)
 
 
-class ForFit(NamedTuple):
-    """What an estimator gives its run: the coordinates that it has found, and its test of the mean model."""
-
-    coordinates: AnyCoordinates
-    refinement: Refinement
-
-
-def run_for_fit(experiment: Experiment, ranks: Ranks, fit: ForFit) -> Outcome:
-    """Run silently, for the final mean model alone.
+def run_for_fit(experiment: Experiment, ranks: Ranks, coordinates: AnyCoordinates) -> Outcome:
+    """Run silently, in the coordinates that an estimator has found, for the final mean model alone.
 
     The run may end a few rounds after its target, which saves checks.
     """
     termination.exit_unless_continued(experiment, False, False)
-    return run_as_requested(experiment, Request(), Silent(), ranks, try_remedies=False, fit=fit)
+    return run_as_requested(experiment, Request(), Silent(), ranks, try_remedies=False, coordinates_of_fit=coordinates)
 
 
 def run_as_requested(
@@ -140,7 +133,7 @@ def run_as_requested(
     watch: Watch | None,
     ranks: Ranks | None,
     try_remedies: bool,
-    fit: ForFit | None = None,
+    coordinates_of_fit: AnyCoordinates | None = None,
 ) -> Outcome:
     """Do what `run` does."""
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
@@ -166,9 +159,9 @@ def run_as_requested(
         seconds = advice.allowed_seconds() if try_remedies else 0.0
         driver = Driver(hashed, ranks, watch or Silent(), request, seconds)
         driver.overhead = overhead
-        if fit is not None:
-            driver.refinement = fit.refinement
-            driver.reading = Reading(coordinates=fit.coordinates)
+        if coordinates_of_fit is not None:
+            driver.is_fit = True
+            driver.reading = Reading(coordinates=coordinates_of_fit)
         outcome = driver.run()
         if isinstance(hashed.data, SiteTable) and is_per_rank(hashed.data):
             outcome.own_x = own_model(outcome, hashed.data, ranks)
@@ -196,7 +189,7 @@ class Driver:
         output: The run folder as the current attempt has opened it, or None during the set-up.
         attempt: The current attempt, or None during the set-up.
         overhead: What this rank has sent to prepare the next attempt, whose `Output` then takes it over.
-        refinement: That of an estimator, or None in a configured run.
+        is_fit: Whether the run is that of an estimator.
     """
 
     def __init__(
@@ -215,7 +208,7 @@ class Driver:
         self.output: Output | None = None
         self.attempt: Attempt | None = None
         self.overhead = Overhead({})
-        self.refinement: Refinement | None = None
+        self.is_fit = False
         self._searches: dict[str, Any] = {}
         self._has_warned = False  # that the run takes far longer than expected
 
@@ -405,15 +398,14 @@ class Driver:
         self.output = Output(self.experiment, setup, metrics, copies, self.lock, start, [*self.history, entry])
         if start is not None:
             copies.disks.connect(start, self.output.overhead)
-        judge = Judge(loaded.experiment, self.output, self._has_warned, self.refinement)
+        judge = Judge(loaded.experiment, self.output, self._has_warned, self.is_fit)
         self.attempt = Attempt(judge, self.watch, self.interrupts, self.user_log)
         return self.attempt
 
     def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""
-        is_fit = self.refinement is not None
         setup = complete(
-            loaded, start, restart=self.restart, searches=self._searches, history=self.history, saves_time=is_fit
+            loaded, start, restart=self.restart, searches=self._searches, history=self.history, saves_time=self.is_fit
         )
         if start is not None:
             setup.first = start.first

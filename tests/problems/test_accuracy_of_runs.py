@@ -18,6 +18,5 @@ def test_the_error_is_the_distance_from_the_optimum(problem, classes, weighting,
     made = decentral.setup(decentral.configure(data=data, step_size=0.1, out=str(tmp_path), **keys))
     objective = linear_objective.of_problem(made.problem, made.coordinates, 0.01, True, made.hood)
     best, _ = optimum(made.problem, made.hood)
-    assert accuracy.lower_target(objective, best, 1e-16) is None
+    assert accuracy.error_of(objective, best) <= accuracy.ACCURACY
     assert accuracy.error_of(objective, 1.01 * best) == pytest.approx(0.01, rel=0.1)
-    assert 0 < accuracy.lower_target(objective, 1.01 * best, 1e-8) < 1e-10

@@ -13,7 +13,6 @@ All ranks reach the same ending. Only rank 0 has the whole trace, so only it app
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from contextlib import suppress
 
 from decentral import logs
@@ -24,10 +23,9 @@ from decentral.runner.judging import coefficient_error, final_checks, findings, 
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
-from decentral.runner.judging.target_checks import OF_MEAN, OF_WORST, TargetChecks
+from decentral.runner.judging.target_checks import OF_WORST, TargetChecks
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.running.output import Output
-from decentral.state import Array
 from decentral.storage import final
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause
@@ -41,9 +39,6 @@ FURTHER_FALL = 100.0
 """The factor by which the error is taken to need to fall if the coefficients are inaccurate at the target."""
 STALLS = (Reason.STALLED, Reason.ERROR_REGREW)
 
-Refinement = Callable[[Array, float], float | None]
-"""Gets a mean model that meets the target, and its squared gradient norm. Returns a lower target, or None. COLLECTIVE."""
-
 
 class Judge:
     """The judge of one attempt on one rank. All methods but `forecast` are COLLECTIVE.
@@ -52,18 +47,18 @@ class Judge:
         has_warned: Whether this or an earlier attempt has warned that the run takes far longer than expected.
     """
 
-    def __init__(self, experiment: Experiment, output: Output, has_warned: bool, refinement: Refinement | None = None):
+    def __init__(self, experiment: Experiment, output: Output, has_warned: bool, is_fit: bool = False):
         self.experiment = experiment
         self.output = output
         self.has_warned = has_warned
-        self.refinement = refinement
+        self.is_fit = is_fit
         self.course = Course(experiment, output.setup, output.metrics, output.start)
         self.stopping = Stopping(experiment.target, output.metrics.maximized, output.metrics.objective)
-        self.checks = TargetChecks(self.course, output.row_rounds, output.start, may_end_late=refinement is not None)
+        self.checks = TargetChecks(self.course, output.row_rounds, output.start, may_end_late=is_fit)
         self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
         self._progress_rules = self._choose_progress_rules()
         self._final_rules = final_checks.rules_for(experiment, output.setup)
-        self._needs_accuracy = refinement is None and coefficient_error.goes_on(experiment, output.setup)
+        self._needs_accuracy = not is_fit and coefficient_error.goes_on(experiment, output.setup)
 
     def _choose_progress_rules(self) -> list[health.Rule]:
         course = self.course
@@ -88,8 +83,6 @@ class Judge:
                 return self._examine_in_overtime(index, row, self.output.overtime)
             if self.stopping.lacking(row):
                 row |= self._worst_at_target(index, row)
-            if self.stopping.is_reached(row):
-                self._refine_target(index, row)
             if self.stopping.is_reached(row):
                 self._follow_best(row)
                 return self._ending_at_target(index, row)
@@ -134,16 +127,6 @@ class Judge:
         if k != overtime.first and (stall := self._check_progress(index, row)):
             return Ending(Reason.OUT_OF_REACH, k, stall.detail, Cause.INACCURATE)
         return early_ending
-
-    def _refine_target(self, index: int, row: Row) -> None:
-        """Let an estimator lower the target that a row has met."""
-        if self.refinement is None:
-            return
-        hood = self.output.setup.hood
-        mean = hood.sum(self.output.metrics.models_of(index).sum(axis=0)) / hood.graph.n_agents
-        level = self.refinement(mean, row[OF_MEAN])
-        if level is not None:
-            self.checks.lower_target(level)
 
     def _worst_at_target(self, index: int, row: Row) -> Row:
         """Return the metrics of the worst agent that a row lacks, or nothing if they miss the target."""
@@ -249,7 +232,7 @@ class Judge:
         if ending.reason.blames_step_sizes:
             ending = self._with_consequence(ending, end)
         with output.overhead.counting("metrics"):
-            if self.refinement is None:  # Nobody reads the record of a fit.
+            if not self.is_fit:  # Nobody reads the record of a fit.
                 final_checks.measure(self.course, ending, end, output.record)
             output.warnings += final_checks.warnings(self.course, ending, end, output.best)
         if output.recorder and not ending.restarts:

@@ -115,13 +115,6 @@ class TargetChecks:
         """Before the second row, the models are too far from the optimum for the bound."""
         return self._bound is not None and k >= self.row_rounds.after(0)
 
-    def lower_target(self, level: float) -> None:
-        """Go on to a lower squared gradient norm. All rules of the attempt read the same table of targets."""
-        ratio = self.target[OF_MEAN] / level
-        self.target[OF_MEAN] = level
-        self.approach.largest_factor *= ratio
-        self.approach.least_factor *= ratio
-
     def end(self) -> None:
         """Make no further check, because the first round at the target is known."""
         self.approach.next_check = UNLIMITED
