@@ -23,7 +23,7 @@ from decentral.data.rules import Rules
 from decentral.data.sparse import checked as checked_sparse
 from decentral.data.sparse import is_sparse, stacked
 from decentral.data.table import lines
-from decentral.data.table_migration import rules_of
+from decentral.data.table_migration import refuse_totals_in_copy, rules_of
 from decentral.data.table_source import Source, TypedTable, as_list, places_of
 from decentral.data.text_columns import Dialect
 from decentral.data.totals import check_totals
@@ -144,6 +144,8 @@ def read_file(
     except Exception as error:  # a damaged archive raises whatever its decompressor raises
         reason = str(error).splitlines()[0] if str(error) else error
         raise DataError(f"{files.current} cannot be read: {reason!r}") from error
+    if reader is None:
+        refuse_totals_in_copy(raw, paths[0])
     raw = _with_targets(raw, regression, paths[0])
     if test is not None and not raw.held:
         raise DataError(f"{paths[1]}: all of its rows have empty cells, so the test set is empty")

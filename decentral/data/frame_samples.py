@@ -73,7 +73,7 @@ def plain(frame: Any, y: Any, table: Mapping[str, Any], what: str) -> Plain | No
     left_out = [places_of(name, source.first) for name in table.get("drop", [])]
     if y is None:
         left_out.append(places_of(table["label"], source.first))
-    if "categorical" in keys or any(len(places) != 1 for places in left_out):
+    if "categorical" in keys or "totals" in keys or any(len(places) != 1 for places in left_out):
         return None
     if y is None:
         y = source.series(left_out[-1][0])

@@ -12,13 +12,14 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import table_files, text_columns
+from decentral.data import lazy, table_files, text_columns, totals
 from decentral.data.counters import Counters
+from decentral.data.dataset import Raw
 from decentral.data.rules import Rules
 from decentral.data.table import Sheet, Table, lines, rows_with
 from decentral.data.table_source import Source, TypedTable
 from decentral.data.text_columns import Dialect, TextSource
-from decentral.data.typed_columns import arrow_source
+from decentral.data.typed_columns import TypedSource, arrow_source
 from decentral.data.typed_table import TRUTH, Column, Kind, is_marker, is_number
 from decentral.errors import DataError
 
@@ -61,8 +62,8 @@ class Rules017(Rules):
         called = [rows[0] for rows in words.values() if len(rows) == 1]
         last = len(table.lines) - 1
         candidates = called or ([last] if last >= 10 else [])
-        if totals := [row for row in candidates if _is_summary(table, row, candidates, is_called_so=bool(called))]:
-            table.keep(np.delete(np.arange(last + 1), totals))
+        if summaries := [row for row in candidates if _is_summary(table, row, candidates, is_called_so=bool(called))]:
+            table.keep(np.delete(np.arange(last + 1), summaries))
 
     def counters(self, table: TypedTable, features: list[int], numeric: Collection[int]) -> Counters:
         source = table.source
@@ -147,6 +148,16 @@ def rules_of(reader: Any) -> Rules:
         versions = " or ".join(f'"{version}"' for version in EARLIER)
         raise DataError(f"data.reader = {reader!r}: give {versions} to read tables as that version did, or remove it")
     return EARLIER[reader]
+
+
+def refuse_totals_in_copy(raw: Raw, path: Path) -> None:
+    """Check a frame that a version up to 0.17.0 has copied as arrays. New runs in its folder still find that copy."""
+    if not raw.columns or not re.fullmatch(r"data-[0-9a-f]{16}\.npz", path.name):
+        return
+    arrays = [*lazy.loaded(raw.X).T, *([raw.labels] if raw.labels.dtype.kind in "iuf" else [])]
+    columns = {position: Column(Kind.NUMBERS, numbers) for position, numbers in enumerate(arrays)}
+    rows = len(raw.labels)
+    totals.leave_out(TypedTable(TypedSource("X", [], [], rows), columns, np.arange(rows)), "refuse", ())
 
 
 class _Table016(Table):

@@ -43,6 +43,7 @@ class Tally:
         numbers: Those in which both have numbers, and not only zeros.
         sums, means, summaries: Those in which the rows hold the sum of the others, their mean, or either.
         evident_sums: The sums that also exceed every other row.
+        evident_means: The means that have too many digits to agree by chance.
         larger: Those in which each of the rows exceeds twice every other row.
     """
 
@@ -51,10 +52,12 @@ class Tally:
     means: int = 0
     summaries: int = 0
     evident_sums: int = 0
+    evident_means: int = 0
     larger: int = 0
 
-    def has_sums(self, fewest_evident: int) -> bool:
-        return self.evident_sums >= fewest_evident and 2 * self.sums >= self.numbers
+    def needs_no_caption(self) -> bool:
+        """Whether the numbers alone show totals."""
+        return self.evident_sums > 1 and 2 * self.sums >= self.numbers
 
 
 def check_totals(setting: Any) -> None:
@@ -115,12 +118,13 @@ def _called_totals(table: TypedTable, samples: Array, called: dict[Caption, Arra
             continue
         tally = _tally(table, rows, np.setdiff1d(samples, rows, assume_unique=True))
         is_alone = len(rows) == 1
-        if tally.has_sums(fewest_evident=1) or (is_alone and tally.evident_sums):
-            holds_sums = tally.evident_sums > 1 or tally.summaries == tally.numbers
-            if is_alone and rows[0] in summing and holds_sums:
+        is_unique = is_alone and any(np.array_equal(rows, own) for own in rows_of.values())
+        if rows[0] in summing and tally.evident_sums:
+            if is_alone and (tally.evident_sums > 1 or (is_unique and tally.summaries == tally.numbers)):
                 return Totals(rows, "holds the sums of the other rows", is_certain=True)
-            return Totals(rows, "is called a total, and holds sums of other rows")
-        if is_alone and 1 < tally.means == tally.numbers:
+            if is_unique or 2 * tally.sums > tally.numbers:
+                return Totals(rows, "is called a total, and holds sums of other rows")
+        if is_alone and tally.means == tally.numbers and tally.evident_means > 1:
             return Totals(rows, "holds the means of the other rows")
         is_footer = is_alone and rows[0] == samples[-1]
         if rows is total and not categories[rows].any() and (is_footer or 2 * tally.larger > tally.numbers):
@@ -147,14 +151,14 @@ def _uncalled_totals(table: TypedTable, samples: Array) -> Totals | None:
         columns += 1
     fewest = max(2, columns / 2)
     for place in np.flatnonzero(of_all >= fewest):
-        if _tally(table, samples[[place]], np.delete(samples, place)).has_sums(fewest_evident=2):
+        if _tally(table, samples[[place]], np.delete(samples, place)).needs_no_caption():
             return Totals(samples[[place]], "holds the sums of the other rows")
     for place in np.flatnonzero(of_above >= fewest)[:FEWEST_SUMMED]:
         places = _ends_of_blocks(table, samples, place)
         covers_table = len(places) > 1 and places[-1] >= len(samples) - 2
         if covers_table or len(places) > 2:
             summed = np.delete(samples[: places[-1] + 1], places)
-            if len(summed) > 2 * len(places) and _tally(table, samples[places], summed).has_sums(fewest_evident=2):
+            if len(summed) > 2 * len(places) and _tally(table, samples[places], summed).needs_no_caption():
                 return Totals(samples[places], "holds the sums of the rows above it")
     return None
 
@@ -199,12 +203,14 @@ def _tally(table: TypedTable, rows: Array, others: Array) -> Tally:
             continue
         largest = np.abs(rest).max()
         is_sum = any(_is_sum(own.sum() / level, rest) for level in levels)
-        is_mean = abs(own[0] - rest.mean()) <= _last_digit(own) / 2 + PRECISION * largest
+        rounding = _last_digit(own) / 2 + PRECISION * largest
+        is_mean = abs(own[0] - rest.mean()) <= rounding
         tally.numbers += 1
         tally.sums += is_sum
         tally.means += is_mean
         tally.summaries += is_sum or is_mean
         tally.evident_sums += is_sum and np.abs(own).max() > largest
+        tally.evident_means += is_mean and rounding < rest.std() / 10
         tally.larger += np.abs(own).min() > 2 * largest
     return tally
 

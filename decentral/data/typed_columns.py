@@ -247,6 +247,13 @@ def null_rows(values: Any) -> Array:
 
 def column_of(values: Any, what: str, is_categorical: bool = False) -> Column:
     """Read a series, an array or a list. Raises DataError, which begins with `what`."""
+    is_pandas = hasattr(values, "iloc") and isinstance(getattr(values, "dtype", None), np.dtype)
+    if is_pandas and values.dtype.kind in "fiub":  # narwhals would take most of the time of a wide frame.
+        array = values.to_numpy()
+        is_null = np.isnan(array)
+        return replace(
+            _of_array(array[~is_null] if is_null.any() else array, is_null, what), is_categorical=is_categorical
+        )
     series = _series(values)
     if series is None:
         array = np.asarray(values, object if isinstance(values, list | tuple) else None)

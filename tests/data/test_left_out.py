@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 import decentral
-from decentral.data import names, sites
+from decentral.data import arrays, names, sites
 from decentral.errors import DataError
 
 pl = pytest.importorskip("polars", reason="polars is not installed")
@@ -248,6 +248,24 @@ def test_the_reader_of_version_0_17_keeps_its_rows_and_columns():
     for source, kind, rows in (("csv", "average", 48), ("csv", "subtotals", 58), ("Parquet", "total", 49)):
         assert len(read(source, [TOTALS[kind][0](table)], **reader, numeric=["week_nr"])) == rows
     assert list(read("site files", [table[:24], table[24:]], **reader)) == ["ads", "staff", "label"]
+
+
+def test_a_new_run_checks_the_arrays_that_version_0_17_made_of_a_frame():
+    table = TOTALS["total"][0](drawn(np.random.default_rng(0)))
+    data = {"X": table[["ads", "staff"]], "y": table.label}
+    stored = {
+        "X": data["X"].to_numpy(float).copy("C"),
+        "y": table.label.to_numpy(),
+        "columns": np.array(["ads", "staff"]),
+    }
+    Path("results").mkdir()
+    np.savez(path := f"results/data-{arrays.digest(stored)[:16]}.npz", **stored)
+    job = {"problem": "least-squares", "algorithm": "nids", "graph": "path:2"}
+    assert decentral.configure(data=data, **job).data["path"] == path
+    assert len(decentral.data.load("file", path=path, reader="0.17.0").y) == ROWS + 1
+    with pytest.raises(DataError, match="row 48 holds the sums"):
+        decentral.setup(decentral.configure(data=data, **job))
+    assert len(decentral.setup(decentral.configure(data=data | {"totals": "drop"}, **job)).data.dataset.y) == ROWS
 
 
 def test_the_type_of_an_arrow_column_decides():
