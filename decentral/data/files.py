@@ -483,7 +483,7 @@ def _typed(sources: list[Source], roles: Roles, keys: _TableKeys) -> TypedTable:
     chosen = [c for c in range(len(source.first)) if c not in roles.dropped]
     spelled = {*roles.categorical, *([] if roles.group is None else [roles.group])}
     table = source.read(chosen, spelled)
-    keys.rules.leave_out_totals(table, keys.totals, spelled)
+    keys.rules.clean(table, keys.totals, spelled)
     for test in sources[1:]:
         positions = chosen
         if source.header and test.header and source.first != test.first:
@@ -494,7 +494,7 @@ def _typed(sources: list[Source], roles: Roles, keys: _TableKeys) -> TypedTable:
             raise DataError(f"{test.path} has {len(test.first)} columns, and {source.path} has {len(source.first)}")
         test_spelled = {position for own, position in zip(chosen, positions, strict=True) if own in spelled}
         test_table = test.read(positions, test_spelled)
-        keys.rules.leave_out_totals(test_table, keys.totals, test_spelled)
+        keys.rules.clean(test_table, keys.totals, test_spelled)
         table.append_test(test_table, positions)
     return table
 

@@ -31,10 +31,6 @@ class Plain:
     objects: dict[str, Any]
     is_matrix: bool
 
-    @property
-    def has_doubts(self) -> bool:
-        return not self.is_matrix
-
 
 def given_keys(table: Mapping[str, Any]) -> list[str]:
     """Return those of `KEYS` that have another value than their default."""

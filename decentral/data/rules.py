@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from decentral.data import counters, encoder, table_files, totals
+from decentral.data import counters, encoder, table_files, text_columns, totals
 from decentral.data.counters import Counters
 from decentral.data.table import Sheet, Table, lines
 from decentral.data.table_source import Source, TypedTable
@@ -41,8 +41,10 @@ class Rules:
     def index(self, source: Source) -> set[int]:
         return source.index()
 
-    def leave_out_totals(self, table: TypedTable, setting: str, categorical: Collection[int]) -> None:
-        totals.leave_out(table, setting, categorical)
+    def clean(self, table: TypedTable, totals_key: str, categorical: Collection[int]) -> None:
+        """Prepare the table of one file, given the value of data.totals."""
+        text_columns.respell_numbers(table, categorical)
+        totals.leave_out(table, totals_key, categorical)
 
     def convert(self, table: TypedTable, label: int) -> None:
         """Change the kinds of the columns."""

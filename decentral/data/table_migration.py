@@ -52,7 +52,7 @@ class Rules017(Rules):
         file = table_files.parquet_file(path)
         return _parquet(path, file, table_files.stored_schema(file) or file.schema_arrow)
 
-    def leave_out_totals(self, table: TypedTable, setting: str, categorical: Collection[int]) -> None:
+    def clean(self, table: TypedTable, totals_key: str, categorical: Collection[int]) -> None:
         if not isinstance(table.source, TextSource):
             return
         words: dict[str, list[int]] = {}
@@ -107,7 +107,7 @@ class Rules016(Rules):
         file = table_files.parquet_file(path)
         return _parquet(path, file, file.schema_arrow)
 
-    def leave_out_totals(self, table: TypedTable, setting: str, categorical: Collection[int]) -> None:
+    def clean(self, table: TypedTable, totals_key: str, categorical: Collection[int]) -> None:
         pass
 
     def convert(self, table: TypedTable, label: int) -> None:

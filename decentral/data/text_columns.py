@@ -14,7 +14,7 @@ from decentral.data import captions
 from decentral.data.captions import Caption
 from decentral.data.spool import Lists
 from decentral.data.table_source import Source, TypedTable
-from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, is_number
+from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, is_marker, is_number
 from decentral.errors import DataError
 from decentral.state import Array
 
@@ -29,6 +29,8 @@ GROUPED = {
     ".": re.compile(r"[-+−]?[1-9]\d{0,2}([,\s']\d{3})+\.\d+"),
 }
 """Numbers such as 1.234,5, which show that this is the decimal mark of their column."""
+SPACED = re.compile(r"[-+−]?[1-9]\d{0,2}(\s\d{3})+")
+"""Whole numbers with spaces between their thousands."""
 PADDED = re.compile(r"\n *0\d+ *\n")
 """A line of digits that begins with a zero, as codes do."""
 
@@ -168,6 +170,20 @@ def _remove_evident_separators(table: TypedTable, positions: list[int]) -> None:
         for mark, pattern in GROUPED.items():
             if any(map(pattern.fullmatch, table.columns[position].texts)):
                 _remove_thousands_separators(table, [position], mark)
+
+
+def respell_numbers(table: TypedTable, categorical: Collection[int]) -> None:
+    """Write numbers such as "1 995" or "１０．５" plainly, in the columns where that leaves no other text but a caption."""
+    for position, column in table.columns.items():
+        if column.kind is not Kind.CELLS or position in categorical:
+            continue
+        words = (value for value in column.texts if not is_marker(value) and not captions.CAPTION.fullmatch(value))
+        if all(is_number(_plain(value)) for value in words):
+            table.columns[position] = column.respelled([*map(_plain, column.texts)])
+
+
+def _plain(value: str) -> str:
+    return "".join(value.split()) if SPACED.fullmatch(value) else value.replace("．", ".")
 
 
 def _require_clear_marks(table: TypedTable, positions: list[int], points: dict[int, Example], delimiter: str) -> None:

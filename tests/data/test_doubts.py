@@ -51,6 +51,12 @@ def test_the_decimal_mark_settles_thousands(mark, other):
     assert read(f"{text}1{mark}234{other}5;1\n").X.ravel().tolist() == [2354, 987, 1234.5]
 
 
+def test_spaces_separate_thousands():
+    found = read("shop,x,label\na,1\u00a0995,１０．５\nb,870,2.5\nTotal,2 865,13\n", drop=["shop"])
+    assert found.X.tolist() == [[1995], [870]] and found.y.tolist() == [10.5, 2.5]
+    assert read("zip,label\n1 995,0\n2 000,1\n", categorical=["zip"]).columns == ("zip=1 995", "zip=2 000")
+
+
 @pytest.mark.parametrize("word", ["Total", "SUM:", "Grand total", "Total 2026", "All"])
 @pytest.mark.parametrize("drop", [[], ["shop"]])
 def test_a_row_of_totals_is_no_sample(word, drop):
