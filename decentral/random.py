@@ -195,7 +195,7 @@ def reshuffled_batches(key: Key, sizes: Array, batch: int) -> Array:
     first = (key.round * key.steps_per_round + key.step) * batch
     epochs, positions = np.divmod(first + np.arange(batch), sizes[:, None])
     secrets = Key(key.seed, Purpose.EPOCH, 0, key.ids).words(2).view(np.uint64)
-    return _permuted(positions, sizes[:, None], _mixed(secrets + epochs.astype(np.uint64)))
+    return _permuted(positions, sizes[:, None], mixed(secrets + epochs.astype(np.uint64)))
 
 
 def _permuted(positions: Array, sizes: Array, secrets: Array) -> Array:
@@ -210,13 +210,13 @@ def _permuted(positions: Array, sizes: Array, secrets: Array) -> Array:
     while is_open.any():
         left, right = np.divmod(indices, side)
         for number in range(FEISTEL_ROUNDS):
-            left, right = right, (left + _mixed(secrets + (right << np.uint64(8)) + np.uint64(number)) % side) % side
+            left, right = right, (left + mixed(secrets + (right << np.uint64(8)) + np.uint64(number)) % side) % side
         indices = np.where(is_open, left * side + right, indices)
         is_open = indices >= sizes.astype(np.uint64)
     return indices.astype(np.int64)
 
 
-def _mixed(words: Array) -> Array:
+def mixed(words: Array) -> Array:
     """Hash 64-bit words with the output function of SplitMix64."""
     words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)

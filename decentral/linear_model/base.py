@@ -6,7 +6,7 @@ import copy
 import inspect
 import math
 import warnings
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from numbers import Integral, Real
@@ -16,9 +16,21 @@ import numpy as np
 
 from decentral import algorithms, logs
 from decentral.data import agreement, typed_columns
-from decentral.errors import EstimatorError, RunWarning, counted, nearest
+from decentral.errors import EstimatorError, RunWarning, counted, nearest, unknown
 from decentral.experiment.graphs import topologies
-from decentral.linear_model import callers, communicators, copies, frames, messages, pooling, samples, solver
+from decentral.linear_model import (
+    callers,
+    centering,
+    communicators,
+    copies,
+    frames,
+    messages,
+    overlap,
+    pooling,
+    samples,
+    sizes,
+    solver,
+)
 from decentral.linear_model.objective import Objective
 from decentral.linear_model.pooling import Share, on_each
 from decentral.linear_model.rows import Rows
@@ -35,6 +47,7 @@ NEWTON = "newton"
 MAX_ROUNDS = 10_000
 MAY_DIFFER = ("ranks", "random_state", "solver", "n_jobs", "verbose", "copy_X")
 """The parameters in which the ranks need not agree."""
+ALLOWANCES = (callers.OWN_PREPROCESSING, overlap.SHARED_ROWS)
 
 
 @dataclass
@@ -57,6 +70,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
     max_iter: int | None
     standardize: bool
     fewest_rows: int
+    allow: str | Collection[str]
     graph: Any
     algorithm: str | dict[str, Any]
     compressor: str | dict[str, Any]
@@ -107,7 +121,6 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
                 {key: parameters[key] for key in parameters if key not in MAY_DIFFER}, ranks
             )
             on_each(ranks, self._check_parameters)
-            callers.require_same_choices(ranks)
             fit = Fit(ranks)
             yield fit
             texts = ranks.share(lambda: messages.relevant(logged))
@@ -117,6 +130,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             warnings.warn(f"{type(self).__name__} has not converged {fit.shortfall}", ConvergenceWarning, stacklevel=4)
 
     def _check_parameters(self) -> None:
+        self._allowed()
         for name in ("fit_intercept", "standardize"):
             if not isinstance(getattr(self, name), bool | np.bool_):
                 raise EstimatorError(f"{name} = {getattr(self, name)!r}: give True or False")
@@ -134,9 +148,19 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
                 f"random_state = {self.random_state!r}: give an integer from 0 to 2**32 - 1, a RandomState, or None"
             )
 
+    def _allowed(self) -> list[str]:
+        given = list(self.allow) if isinstance(self.allow, list | tuple | set) else [self.allow]
+        for one in given:
+            if one not in ALLOWANCES:
+                raise EstimatorError(unknown("allow", one, ALLOWANCES))
+        return [str(one) for one in given]
+
     def _arguments(self, X: Any, y: Any, sample_weight: Any, ranks: Ranks) -> tuple[Share, Rows]:
         """Check the arguments of `fit` on all ranks. COLLECTIVE."""
+        if callers.OWN_PREPROCESSING not in self._allowed():
+            callers.require_same_choices((X, y), ranks)
         table = on_each(ranks, lambda: frames.table_of(X))
+        sizes.require_room(table.shape, 1, ranks)
         count = table.shape[0]
         targets = on_each(ranks, lambda: samples.targets(y, count))
         weights = on_each(ranks, lambda: samples.weights(sample_weight, count))
@@ -166,10 +190,13 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
     def _solve(self, fit: Fit, share: Share, rows: Rows, problem: str, penalty: float) -> Solution:
         """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""
         ranks = fit.ranks
+        given = rows
         rows = rows.without_zero_weights(keep_labels=not self.fit_intercept and problem != "least-squares")
         fewest_rows = int(self.fewest_rows) if ranks.size > 1 else 1
         if part := copies.part_of_common_table(rows, ranks):
             rows, fewest_rows = part, 1  # Every rank knows these rows.
+        elif ranks.size > 1:
+            self._refuse_script_for_one_process(given, share, ranks)
         count = sum(ranks.all_gather(rows.count))
         total_weight: float = count
         if rows.weights is not None:
@@ -202,6 +229,13 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         if solution.shortfall:
             fit.shortfall = f"after {solution.rounds} rounds: {solution.shortfall}"
         return solution
+
+    def _refuse_script_for_one_process(self, rows: Rows, share: Share, ranks: Ranks) -> None:
+        """Refuse rows that show a split or a scaler of each rank's own. COLLECTIVE."""
+        if overlap.SHARED_ROWS not in self._allowed():
+            overlap.refuse_shared_rows(rows, ranks)
+        if callers.OWN_PREPROCESSING not in self._allowed():
+            centering.refuse_own_centering(rows.X, share.feature_names, ranks)
 
     def _set_attributes(self, share: Share, rounds: int) -> None:
         self._inputs = share.inputs

@@ -1,29 +1,27 @@
 """Refuse a fit whose columns or labels mean something else on each rank.
 
 A `Pipeline` fits its scaler to this rank's rows, and `OneVsRestClassifier` numbers this rank's classes. The estimator gets
-only the results. So it finds these objects on the call stack, and the ranks compare digests of what they have fitted.
+only the results. So it finds these objects on the call stack, and the ranks compare hashes of what they have fitted.
+What cannot be hashed is refused.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping
-from hashlib import sha256
-from numbers import Number
-from types import FrameType
+from collections.abc import Iterator
+from numbers import Integral
 from typing import Any, NamedTuple
 
-import numpy as np
-
-from decentral.data import sparse
 from decentral.errors import EstimatorError
 from decentral.linear_model.pooling import on_each
 from decentral.linear_model.scikit_learn import BaseEstimator
 from decentral.neighborhood.ranks import Ranks
 
+OWN_PREPROCESSING = "own_preprocessing"
 STEP_REMEDY = (
     "Leave it out: standardize=True scales by the rows of all ranks, and fit encodes the text and categories of a frame "
-    "by itself. Or give all ranks the same fitted step in a FrozenEstimator"
+    "by itself. Or give all ranks the same fitted step in a FrozenEstimator. If all ranks read the same table, give a "
+    "random_state to its split and to each random step"
 )
 SEED_REMEDY = "Give it the same random_state on all ranks"
 REMEDIES = {
@@ -31,71 +29,81 @@ REMEDIES = {
     "transformer_": "Give it func and inverse_func instead. Ridge needs no scaling of y",
     "code_book_": SEED_REMEDY,
     "order_": SEED_REMEDY,
+    "n_features_to_select": "Give all ranks the same number of columns to select",
 }
-"""The attributes by which a wrapper encodes the targets."""
-CHOSEN_COLUMNS = ("features", "current_mask")
-"""The local variables in which bagging and feature selection keep the columns that they pass on."""
-BOOKKEEPING = ("n_samples_seen_", "n_samples_", "n_iter_", "_stop_words_id", "random_state", "n_jobs", "verbose")
+"""The attributes by which a wrapper encodes the targets, or chooses the columns."""
+BOOKKEEPING = (
+    "n_samples_seen_",
+    "n_samples_",
+    "n_iter_",
+    "_stop_words_id",
+    "random_state",
+    "n_jobs",
+    "verbose",
+    "ranks",
+)
 """These attributes of a fitted step do not affect its output."""
 
 
 class Choice(NamedTuple):
     """Something that a caller has derived from this rank's rows, and what to do if the ranks differ in it."""
 
+    name: str
     value: Any
     remedy: str
 
 
-def require_same_choices(ranks: Ranks) -> None:
-    """Raise EstimatorError on all ranks if the callers of `fit` have prepared its arguments differently. COLLECTIVE."""
+def require_same_choices(table: tuple[Any, Any], ranks: Ranks) -> None:
+    """Raise EstimatorError on all ranks if the callers of `fit` have prepared its X and y differently. COLLECTIVE."""
     if ranks.size == 1:
         return
-    choices = on_each(ranks, _choices)
-    own = on_each(ranks, lambda: {name: (_digest(one.value), one.remedy) for name, one in choices.items()})
-    of_ranks = ranks.all_gather(own)
+
+    def hashed_choices() -> list[tuple[str, str, str]]:
+        return [(choice.name, _hash_of_choice(choice), choice.remedy) for choice in _choices(table, ranks.rank)]
+
+    of_ranks = ranks.all_gather(on_each(ranks, hashed_choices))
     for rank, other in enumerate(of_ranks):
-        for name, (digest, remedy) in of_ranks[0].items():
-            if name in other and other[name][0] != digest:
-                raise EstimatorError(
-                    f"ranks 0 and {rank} differ in {name}, so the model would mean something else on each. {remedy}"
-                )
+        unshared = [one for one in of_ranks[0] if one not in other] or [one for one in other if one not in of_ranks[0]]
+        if unshared:
+            name, _, remedy = unshared[0]
+            raise EstimatorError(
+                f"ranks 0 and {rank} differ in {name}, so the model would mean something else on each. {remedy}. "
+                f'If the difference is meant, pass allow="{OWN_PREPROCESSING}"'
+            )
 
 
-def _choices() -> dict[str, Choice]:
-    """Return the choices of all enclosing scikit-learn objects, by their descriptions."""
-    choices: dict[str, Choice] = {}
-    callers: list[Any] = []
-
-    def note(name: str, value: Any, remedy: str) -> None:
-        earlier = choices.get(name, Choice(None, remedy))  # Nested callers may use the same names.
-        choices[name] = Choice([earlier.value, value], remedy)
-
-    for frame in _frames():
-        if frame.f_globals.get("__name__", "").startswith("sklearn."):
-            for variable in CHOSEN_COLUMNS:
-                if variable in frame.f_locals:
-                    remedy = "Select the columns before the fit, or give a random choice the same random_state"
-                    note(f"the columns that {frame.f_globals['__name__']} has chosen", frame.f_locals[variable], remedy)
-        if frame.f_code.co_varnames[:1] != ("self",):
-            continue
-        caller = frame.f_locals.get("self")
-        if not isinstance(caller, BaseEstimator) or any(caller is known for known in callers):
-            continue
+def _choices(table: tuple[Any, Any], rank: int) -> Iterator[Choice]:
+    """Yield the choices of all enclosing estimators."""
+    callers = _enclosing_estimators()
+    for depth, caller in enumerate(callers):
         kind = type(caller).__name__
-        for name, step in _finished_steps(caller, callers):
-            note(f'what the step "{name}" of the {kind} has fitted to their own rows', step, STEP_REMEDY)
+        attributes = vars(caller)
+        for name, step in _finished_steps(caller, callers[:depth]):
+            yield Choice(f'what the step "{name}" of the {kind} has fitted to their own rows', step, STEP_REMEDY)
         for attribute, remedy in REMEDIES.items():
-            if attribute in vars(caller):
-                note(f"the {attribute} of the {kind}", vars(caller)[attribute], remedy)
-        callers.append(caller)
-    return choices
+            if attribute in attributes:
+                yield Choice(f"the {attribute} of the {kind}", attributes[attribute], remedy)
+        if "final_estimator_" in attributes and "estimators_" in attributes:
+            yield Choice(f"the estimators_ of the {kind}", caller.estimators_, "Stack only estimators of decentral")
+        if "bootstrap_features" in attributes and _draws_columns(caller):
+            seed = caller.random_state if isinstance(caller.random_state, Integral) else f"unknown on rank {rank}"
+            yield Choice(f"the columns that the {kind} draws", seed, SEED_REMEDY)
+        if "direction" in attributes and "n_features_to_select" in attributes:
+            remedy = "Select the columns before the fit, or use RFE, which selects by the common model"
+            yield Choice(f"the columns or the rows by which the {kind} selects", table, remedy)
 
 
-def _frames() -> Iterator[FrameType]:
+def _enclosing_estimators() -> list[Any]:
+    """Return the estimators whose methods are running, from the inside out."""
+    callers: list[Any] = []
     frame = inspect.currentframe()
     while frame is not None:
-        yield frame
+        if frame.f_code.co_varnames[:1] == ("self",):
+            caller = frame.f_locals.get("self")
+            if isinstance(caller, BaseEstimator) and not any(caller is known for known in callers):
+                callers.append(caller)
         frame = frame.f_back
+    return callers
 
 
 def _finished_steps(caller: Any, inner_callers: list[Any]) -> Iterator[tuple[str, Any]]:
@@ -109,48 +117,50 @@ def _finished_steps(caller: Any, inner_callers: list[Any]) -> Iterator[tuple[str
             yield name, step
 
 
-def _digest(value: Any) -> str:
-    hashed = sha256()
-    for piece in _pieces(value, enclosing=()):
-        hashed.update(piece + b"\0")
-    return hashed.hexdigest()
+def _draws_columns(bagging: Any) -> bool:
+    everything = bagging.n_features_in_ if isinstance(bagging.max_features, Integral) else 1.0
+    return bool(bagging.bootstrap_features or bagging.max_features != everything)
 
 
-def _pieces(value: Any, enclosing: tuple[int, ...]) -> Iterator[bytes]:
-    """Yield the data in a value. Other objects, such as functions, yield nothing."""
-    if id(value) in enclosing:
-        return
-    if isinstance(value, Number | np.bool_):
-        yield repr(complex(value)).encode()  # type: ignore[arg-type]
-    elif isinstance(value, str | bytes):
-        yield str(value).encode(errors="backslashreplace")
-    elif isinstance(value, np.ndarray) and value.dtype.kind in "biuf":
-        yield value.astype(np.float64).tobytes()
-    else:
-        for part in _parts(value):
-            yield from _pieces(part, (*enclosing, id(value)))
+def _hash_of_choice(choice: Choice) -> str:
+    try:
+        return _hash(choice.value)
+    except Exception as error:
+        cause = type(error).__name__
+        raise EstimatorError(
+            f"the ranks cannot compare {choice.name}, because it cannot be pickled ({cause}). {choice.remedy}. "
+            f'If it is the same on all ranks, pass allow="{OWN_PREPROCESSING}"'
+        ) from error
 
 
-def _parts(value: Any) -> list[Any]:
+def _hash(value: Any) -> str:
+    """Raises an error of pickle if the value cannot be compared. Whoever has a caller has joblib, with scikit-learn."""
+    import joblib
+
+    try:
+        return str(joblib.hash(_state(value)))
+    except Exception:
+        if hasattr(value, "__sklearn_tags__") and not value.__sklearn_tags__().requires_fit:
+            return type(value).__name__
+        raise
+
+
+def _state(value: Any) -> Any:
+    """Return what determines the output of a fitted step, with hashes in place of the steps within it."""
+    if type(value) in (list, tuple):
+        return [_part(one) for one in value]
+    if not isinstance(value, BaseEstimator):
+        return value
+    if hasattr(value, "get_support") and hasattr(value, "n_features_in_"):  # Other scores may select the same columns.
+        return value.get_support(), getattr(value, "feature_names_in_", None)
+    if hasattr(value, "transformers_"):  # A ColumnTransformer may find its columns at other positions.
+        return [(_hash(part), columns) for _, part, columns in value.transformers_ if part != "drop"]
+    given_functions = [name for name, one in value.get_params(deep=False).items() if inspect.isfunction(one)]
+    left_out = (*BOOKKEEPING, *given_functions)
+    return type(value).__name__, {name: _part(one) for name, one in vars(value).items() if name not in left_out}
+
+
+def _part(value: Any) -> Any:
     if isinstance(value, BaseEstimator):
-        return _state(value)
-    if isinstance(value, Mapping):
-        return sorted(value.items(), key=lambda item: str(item[0]))
-    if isinstance(value, set | frozenset):
-        return sorted(value, key=str)
-    if isinstance(value, list | tuple):
-        return list(value)
-    if sparse.is_sparse(value):
-        return [*value.nonzero(), value.tocoo().data]
-    if hasattr(value, "__array__") and not isinstance(value, type):
-        return [np.asarray(value).astype(str).tolist()]
-    return []
-
-
-def _state(step: Any) -> list[Any]:
-    """Return what determines the output of a fitted step."""
-    if hasattr(step, "get_support") and hasattr(step, "n_features_in_"):  # Other scores may select the same columns.
-        return [step.get_support(), getattr(step, "feature_names_in_", None)]
-    if hasattr(step, "transformers_"):  # A ColumnTransformer may find its columns at other positions.
-        return [(part, columns) for _, part, columns in step.transformers_ if part != "drop"]
-    return [type(step).__name__, {name: one for name, one in vars(step).items() if name not in BOOKKEEPING}]
+        return _hash(value)
+    return _state(value)

@@ -8,10 +8,16 @@ from typing import Any
 
 import numpy as np
 
+from decentral import logs
+from decentral.data import agreement
 from decentral.errors import EstimatorError, listed
 from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
+
+log = logs.Logger(__name__)
+MANY_CLASSES = 100
+"""More classes than these must have two rows each on average."""
 
 
 def weighted_classes(rows: Rows, class_weight: Any, ranks: Ranks) -> tuple[Array, Array, Rows]:
@@ -19,6 +25,12 @@ def weighted_classes(rows: Rows, class_weight: Any, ranks: Ranks) -> tuple[Array
     classes = _labels_of_all_ranks(rows.y, ranks)
     if len(classes) < 2:
         raise EstimatorError(f"y has only one class, {classes.tolist()[0]!r}: a classification needs at least two")
+    count = sum(ranks.all_gather(len(rows.y)))
+    if len(classes) > max(MANY_CLASSES, count / 2):
+        raise EstimatorError(
+            f"y has {len(classes):,} classes in {count:,} rows, as identifiers and prices do: give labels that many rows "
+            "share, or for a regression use Ridge"
+        )
     numbers = np.searchsorted(classes, rows.y)
     weights = rows.weights
     totals = np.sum(ranks.all_gather(np.bincount(numbers, weights, len(classes))), axis=0)
@@ -58,9 +70,12 @@ def _labels_of_all_ranks(labels: Array, ranks: Ranks) -> Array:
     """Return the sorted labels that occur on any rank. COLLECTIVE."""
     classes = np.unique(labels)
     if ranks.size > 1:
-        own = {"labels": classes.tolist(), "dtype": classes.dtype.str}
+        own = {"path": f"rank {ranks.rank}", "labels": classes.tolist(), "dtype": classes.dtype.str}
         of_ranks = ranks.all_gather(own)
         if len({isinstance(other["labels"][0], str) for other in of_ranks}) > 1:
             raise EstimatorError("y has text on some ranks and numbers on others: give labels of one type")
+        texts = [[label for label in other["labels"] if isinstance(label, str)] for other in of_ranks]
+        if doubt := agreement.other_spelling("y", texts, of_ranks):
+            log.warning(doubt)
         classes = np.unique(np.concatenate([np.array(other["labels"], other["dtype"]) for other in of_ranks]))
     return classes

@@ -44,16 +44,21 @@ def _warn_of_copies(digests: list[str], counts: list[int]) -> None:
 
 
 def _keys(rows: Rows, X: Any) -> Array:
-    """Return a 64-bit hash of each row of X, together with its target and its weight."""
-    factors = np.random.default_rng(0).integers(2**64, size=X.shape[1] + 2, dtype=np.uint64) | np.uint64(1)
+    """Return a hash of each row of X, together with its target and its weight."""
+    others = rows.y[:, None] if rows.weights is None else np.column_stack([rows.y, rows.weights])
+    keys: Array = hashes_of(X) + hashes_of(others, seed=1)
+    return keys
+
+
+def hashes_of(X: Any, seed: int = 0) -> Array:
+    """Return a 64-bit hash of each row of an array or a sparse matrix."""
+    factors = np.random.default_rng(seed).integers(2**64, size=X.shape[1], dtype=np.uint64) | np.uint64(1)
     if sparse.is_sparse(X):
         X = type(X)((_bits(X.data), X.indices, X.indptr), shape=X.shape)
     else:
         X = _bits(X)
-    keys: Array = X @ factors[2:] + _bits(rows.y) * factors[0]
-    if rows.weights is not None:
-        keys += _bits(rows.weights) * factors[1]
-    return keys
+    hashes: Array = X @ factors
+    return hashes
 
 
 def _bits(values: Array) -> Array:

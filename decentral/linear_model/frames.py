@@ -8,9 +8,9 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import encoder, sparse, typed_columns
+from decentral.data import agreement, encoder, sparse, typed_columns
 from decentral.data.columns import not_a_number
-from decentral.data.table_source import TypedTable
+from decentral.data.table_source import TypedTable, places_of
 from decentral.data.typed_table import Column, Kind
 from decentral.errors import EstimatorError, listed
 from decentral.linear_model import samples
@@ -35,8 +35,7 @@ class Table:
         """Return the table with these of its columns."""
         if names == self.names:
             return self
-        places = {name: position for position, name in enumerate(self.names)}
-        positions = [places[name] for name in names]
+        positions = agreement.positions([{"name": name} for name in self.names], [{"name": name} for name in names])
         matrix = None if self.matrix is None else self.matrix[:, positions]
         columns = [self.columns[position] for position in positions] if self.columns else []
         return Table((self.shape[0], len(names)), names, matrix, columns)
@@ -54,6 +53,10 @@ def table_of(X: Any, wanted: Sequence[str] = ()) -> Table:
         places = {name: position for position, name in enumerate(source.first)}
         if repeated := [name for position, name in enumerate(source.first) if places[name] != position]:
             raise EstimatorError(f'X has several columns called "{repeated[0]}": rename them')
+        for name in set(wanted) - places.keys():  # As among sites, the letter case may differ.
+            alike = places_of(name, source.first)
+            if alike and source.first[alike[0]] not in wanted:
+                places[name] = alike[0]
         if missing := [name for name in wanted if name not in places]:
             raise EstimatorError(f"X lacks the columns {listed(missing)}, which the model was fitted to")
         chosen = [places[name] for name in wanted] or chosen

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from numbers import Real
 from typing import Any, Self
 
@@ -10,7 +10,7 @@ import numpy as np
 
 from decentral.data.sites import FEWEST_ROWS
 from decentral.errors import EstimatorError, unknown
-from decentral.linear_model import pooling, samples
+from decentral.linear_model import pooling, samples, sizes
 from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, Fit, LinearEstimator
 from decentral.linear_model.classes import weighted_classes
 from decentral.linear_model.pooling import Share
@@ -39,10 +39,10 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         class_weight: A dictionary with a factor on the loss of each class, or "balanced" for factors that give all
             classes the same total weight on the rows of all ranks. They multiply `sample_weight`.
         tol: The gradient norm of the mean loss at which the fit stops. It is measured in preconditioned coordinates,
-            so it does not depend on the units of the columns. The fit goes on until the estimated relative error of `coef_` is
-            also below the larger of 0.05 % and 5,000 `tol`. If the columns outnumber the rows, gossip goes on to `tol` / 10,000.
-        max_iter: The largest number of rounds or Newton steps; None stands for the default. A fit that has not converged
-            gives a `ConvergenceWarning`.
+            so it does not depend on the units of the columns. Newton steps then estimate the relative error of `coef_` and
+            of the rows' scores, and go on until it is below the larger of 0.05 % and 5,000 `tol`.
+        max_iter: The largest number of rounds and Newton steps; None stands for the default. Gossip leaves the last 100,
+            and at most half, to Newton steps. A fit that has not converged gives a `ConvergenceWarning`.
         random_state: The seed of the minibatches and of the compressor, which rank 0 gives. None stands for 0.
         solver: It has no effect. "liblinear" is refused, because its optimum is another.
         n_jobs: It has no effect.
@@ -52,6 +52,8 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             Weights do not enter these statistics. `coef_` is in the units of the original columns in either case.
         fewest_rows: On several ranks, a rank with fewer rows is refused, because its sums would reveal them.
             Rows with the weight 0 do not count.
+        allow: What the ranks may do although it is usually a mistake, as one name or a list. With "own_preprocessing",
+            each rank may fit its own steps or center its own columns. With "shared_rows", the ranks' rows may overlap.
         graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
             agents in a single process.
         algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is
@@ -67,7 +69,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             A text or category column of a frame has a feature for each of its values.
         coef_names_: The name of each feature, such as "age" or "ward=east".
         intercept_: The intercept of each row of `coef_`.
-        n_iter_: The number of rounds or Newton steps, in an array of shape (1,).
+        n_iter_: The number of rounds and Newton steps, in an array of shape (1,).
         n_features_in_: The number of columns of X.
         feature_names_in_: Their names, if X was a frame.
 
@@ -98,6 +100,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         verbose: int = 0,
         standardize: bool = False,
         fewest_rows: int = FEWEST_ROWS,
+        allow: str | Collection[str] = (),
         graph: Any = "ring",
         algorithm: str | dict[str, Any] = "lt-admm-cc",
         compressor: str | dict[str, Any] = COMPRESSOR,
@@ -116,6 +119,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self.verbose = verbose
         self.standardize = standardize
         self.fewest_rows = fewest_rows
+        self.allow = allow
         self.graph = graph
         self.algorithm = algorithm
         self.compressor = compressor
@@ -140,6 +144,8 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             labels = pooling.on_each(ranks, lambda: samples.labels(given.y))
             classes, totals, rows = weighted_classes(Rows(given.X, labels, given.weights), self.class_weight, ranks)
             self._require_enough_rows(rows, ranks)
+            if len(classes) > 2:
+                sizes.require_room(rows.X.shape, len(classes), ranks)
             is_fitted = (totals > 0) | (not self.fit_intercept)
             coef, intercept = self._fit_classes(fit, share, rows, is_fitted)
             self.classes_ = classes

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 import numpy as np
 
 from decentral import logs
-from decentral.data import agreement, encoder, limits, sparse
-from decentral.errors import DecentralError, EstimatorError, listed
+from decentral.data import agreement, encoder, limits, names, sparse
+from decentral.errors import DataError, DecentralError, EstimatorError
 from decentral.linear_model import frames
 from decentral.linear_model.frames import Table
 from decentral.neighborhood.ranks import Ranks
@@ -93,23 +93,32 @@ def _described(value: Any) -> str:
         return f'"{value}"'
     if isinstance(value, Mapping):
         return "{" + ", ".join(sorted(f"{_described(key)}: {_described(one)}" for key, one in value.items())) + "}"
+    if isinstance(value, list | tuple | set) and all(isinstance(one, str) for one in value):
+        return "[" + ", ".join(sorted(map(_described, value))) + "]"
     if value is None:
         return "None"
     return f"a {type(value).__name__}"
 
 
 def share_of(table: Table, ranks: Ranks) -> Share:
-    """Bring a table into the columns of rank 0, and into a common form. COLLECTIVE."""
-    own: dict[str, Any] = {"shape": table.shape, "names": table.names, "has_text": table.matrix is None}
-    of_ranks = ranks.all_gather(own | {"is_dense": isinstance(table.matrix, np.ndarray)})
-    _require_same_columns(of_ranks)
-    names = of_ranks[0]["names"]
-    table = table.in_order(names)
-    feature_names = names or [f"x{position}" for position in range(table.shape[1])]
+    """Bring a table into the columns of rank 0, and into a common form. A rank is a site of data/agreement.py. COLLECTIVE."""
+    own: dict[str, Any] = {"path": f"rank {ranks.rank}", "shape": table.shape, "names": table.names}
+    own |= {"has_text": table.matrix is None, "is_dense": isinstance(table.matrix, np.ndarray)}
+    of_ranks = ranks.all_gather(own)
+    _require_same_layout(of_ranks)
+    try:
+        agreement.check_names(of_ranks, [other["names"] for other in of_ranks], advises_keys=False)
+    except DataError as error:
+        raise EstimatorError(
+            f"{error}. Pass text as it is, without get_dummies: fit encodes it alike on all ranks"
+        ) from None
+    column_names = of_ranks[0]["names"]
+    table = table.in_order(column_names)
+    feature_names = column_names or [f"x{position}" for position in range(table.shape[1])]
     X = table.matrix
     inputs: tuple[dict[str, Any], ...] = ()
     if any(other["has_text"] for other in of_ranks):
-        inputs = _common_inputs(table, feature_names, ranks)
+        inputs = _inputs(table, feature_names, ranks)
         feature_names = encoder.feature_names(inputs)
         X = on_each(ranks, lambda: frames.encoded(table, inputs))
 
@@ -117,7 +126,7 @@ def share_of(table: Table, ranks: Ranks) -> Share:
     is_small = X.shape[1] <= MOST_ROTATED and largest <= MOST_DENSE_ENTRIES
     if is_small or any(other["is_dense"] for other in of_ranks):
         X = as_dense(X, ranks, "another rank has a dense X")
-    return Share(X, table.shape[1], names, inputs, feature_names)
+    return Share(X, table.shape[1], column_names, inputs, feature_names)
 
 
 def as_dense(X: Any, ranks: Ranks, reason: str) -> Array:
@@ -132,64 +141,34 @@ def as_dense(X: Any, ranks: Ranks, reason: str) -> Array:
     return np.asarray(on_each(ranks, convert))
 
 
-def _common_inputs(table: Table, names: list[str], ranks: Ranks) -> tuple[dict[str, Any], ...]:
+def _inputs(table: Table, column_names: list[str], ranks: Ranks) -> tuple[dict[str, Any], ...]:
     """Return how to encode each column, with the values of all ranks. COLLECTIVE."""
-    texts = {position: column for position, column in enumerate(table.columns) if column.values is not None}
-    counts = {position: (len(column.texts), column.is_categorical) for position, column in texts.items()}
-    of_ranks = ranks.all_gather((table.shape[0], counts))
-    for position, name in enumerate(names):
-        _check_before_sending(name, [(rows, found.get(position)) for rows, found in of_ranks])
-
-    values_of_ranks = ranks.all_gather({position: column.texts for position, column in texts.items()})
-    holders = [{"path": f"the rows of rank {rank}"} for rank in range(ranks.size)]
-    inputs: list[dict[str, Any]] = []
-    for position, name in enumerate(names):
-        if position not in texts:
-            inputs.append({"name": name})
-            continue
-        lists = [found[position] for found in values_of_ranks]
-        values = encoder.common_values(lists)
-        if doubt := agreement.other_spelling(f'the column "{name}"', lists, holders):
-            log.warning(doubt)
-        inputs.append({"name": name, "values": values})
+    columns = dict(zip(column_names, table.columns, strict=False))  # A matrix has none.
+    own = [encoder.input_of(name, columns[name]) if columns else {"name": name} for name in column_names]
+    values = {one["name"]: one["values"] for one in own if "values" in one}
+    declared = {name for name, column in columns.items() if column.is_categorical}
+    if refusal := names.among_sites({ranks.rank: names.Texts(table.shape[0], values, declared)}, ranks.gather):
+        raise EstimatorError(
+            f'the column "{refusal.column}" of X {refusal.reason}: leave it out, as with X.drop(columns=…), or give it '
+            'the dtype "category"'
+        )
+    sites = ranks.all_gather({"path": f"rank {ranks.rank}", "layout": "a table", "inputs": own})
+    notes: list[str] = []
+    inputs = agreement.inputs(sites, notes, advises_keys=False)
+    for note in notes:
+        log.warning(note)
     return tuple(inputs)
 
 
-def _check_before_sending(name: str, of_ranks: list[tuple[int, tuple[int, bool] | None]]) -> None:
-    """Refuse a column of mixed types, or of identifiers.
-
-    Each rank has given its rows, and for text its number of values and whether they are declared as categories.
-    """
-    texts = [text for _, text in of_ranks if text is not None]
-    if not texts:
-        return
-    if len(texts) < len(of_ranks):
-        has_text = [text is not None for _, text in of_ranks]
-        raise EstimatorError(
-            f'the column "{name}" of X has text or categories on rank {has_text.index(True)}, and numbers on rank '
-            f"{has_text.index(False)}: give it the same type on all ranks"
-        )
-    if encoder.looks_like_names((text[0], rows) for rows, text in of_ranks if text is not None and not text[1]):
-        raise EstimatorError(
-            f'the column "{name}" of X has many values with few rows each, as names and identifiers do: leave it out, as '
-            'with X.drop(columns=…), or give it the dtype "category"'
-        )
-
-
-def _require_same_columns(of_ranks: list[dict[str, Any]]) -> None:
+def _require_same_layout(of_ranks: list[dict[str, Any]]) -> None:
+    """Arrays have no names by which the sites could match their columns."""
     first = of_ranks[0]
     for rank, other in enumerate(of_ranks):
-        if first["names"] and other["names"]:
-            if unshared := sorted({*first["names"]} ^ {*other["names"]}):
-                raise EstimatorError(
-                    f"only one of ranks 0 and {rank} has the columns {listed(unshared)}: give all ranks the same columns. "
-                    "Pass text as it is, without get_dummies, since fit encodes it in the same way on all ranks"
-                )
-        elif first["names"] or other["names"]:
+        if bool(first["names"]) != bool(other["names"]):
             raise EstimatorError(
                 f"X has column names on only one of ranks 0 and {rank}: give all ranks the same columns"
             )
-        if first["shape"][1] != other["shape"][1]:
+        if not first["names"] and first["shape"][1] != other["shape"][1]:
             raise EstimatorError(
                 f"X has {first['shape'][1]} columns on rank 0 and {other['shape'][1]} on rank {rank}: "
                 "give all ranks the same columns"

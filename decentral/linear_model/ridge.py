@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from numbers import Real
 from typing import Any, Self
 
@@ -52,6 +53,7 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         solver: str = "auto",
         standardize: bool = False,
         fewest_rows: int = FEWEST_ROWS,
+        allow: str | Collection[str] = (),
         graph: Any = "ring",
         algorithm: str | dict[str, Any] = "lt-admm-cc",
         compressor: str | dict[str, Any] = COMPRESSOR,
@@ -66,6 +68,7 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         self.solver = solver
         self.standardize = standardize
         self.fewest_rows = fewest_rows
+        self.allow = allow
         self.graph = graph
         self.algorithm = algorithm
         self.compressor = compressor

@@ -1,16 +1,18 @@
 """Pipelines and wrappers of scikit-learn on ranks give the model of the pooled rows, or a refusal on all ranks."""
 
+import threading
+
 import numpy as np
 import pandas as pd
 import pytest
 from sklearn import linear_model as peer
 from sklearn import preprocessing as steps
-from sklearn.base import clone
+from sklearn.base import BaseEstimator, clone
 from sklearn.compose import TransformedTargetRegressor, make_column_transformer
-from sklearn.decomposition import PCA
-from sklearn.ensemble import BaggingRegressor, VotingClassifier
+from sklearn.decomposition import PCA, TruncatedSVD
+from sklearn.ensemble import BaggingRegressor, StackingRegressor, VotingClassifier
 from sklearn.feature_extraction.text import CountVectorizer, TfidfVectorizer
-from sklearn.feature_selection import SelectFromModel, VarianceThreshold
+from sklearn.feature_selection import RFE, SelectFromModel, SequentialFeatureSelector, VarianceThreshold
 from sklearn.impute import KNNImputer, SimpleImputer
 from sklearn.model_selection import cross_val_score
 from sklearn.multiclass import OneVsOneClassifier, OneVsRestClassifier
@@ -38,6 +40,44 @@ def site(rank):
     return X, X.age.to_numpy() + (ward == "b2") + rng.random(rows)
 
 
+class Center:
+    def fit(self, X, y=None):
+        self.mean = X.mean()
+        return self
+
+    def transform(self, X):
+        return X - self.mean
+
+    def get_params(self, deep=True):
+        return {}
+
+
+class Codes(BaseEstimator):
+    def fit(self, X, y=None):
+        seen = X.ward.unique()
+        self.codes_ = pd.Series(range(len(seen)), seen)
+        return self
+
+    def transform(self, X):
+        return X.ward.map(self.codes_).to_frame()
+
+
+class Locked(BaseEstimator):
+    def fit(self, X, y=None):
+        self.lock = threading.Lock()
+        return self
+
+    def transform(self, X):
+        return X
+
+
+class LockedWithoutFit(Locked):
+    def __sklearn_tags__(self):
+        tags = super().__sklearn_tags__()
+        tags.requires_fit = False
+        return tags
+
+
 def on_numbers(step):
     return make_column_transformer((step, ["age", "dose"]))
 
@@ -54,6 +94,9 @@ def assert_refused(world, model, X, y, message):
         on_numbers(steps.StandardScaler()),
         on_numbers(make_pipeline(steps.Normalizer(), steps.MinMaxScaler())),
         on_numbers(PCA()),
+        on_numbers(steps.SplineTransformer()),
+        on_numbers(Center()),
+        make_column_transformer((Codes(), ["ward"])),
         on_numbers(KNNImputer()),
         make_column_transformer((steps.OneHotEncoder(), ["ward"])),
         make_column_transformer((TfidfVectorizer(vocabulary=WORDS), "ward")),
@@ -123,3 +166,41 @@ def test_a_wrapper_must_not_choose_its_own_targets_or_columns(world):
     assert_refused(world, BaggingRegressor(ridge, 1, max_features=4, random_state=world.rank), X, y, "random_state")
     BaggingRegressor(ridge, 1, max_features=4, random_state=0).fit(X, y)
     BaggingRegressor(ridge, 1, random_state=world.rank).fit(X, y)
+    assert_refused(world, BaggingRegressor(ridge, 1, max_features=0.5), X, y, "random_state")
+
+
+def test_columns_are_selected_and_stacked_only_by_what_is_common(world):
+    X = np.random.default_rng(world.rank).normal(size=(30, 2))
+    ridge = Ridge(algorithm="newton")
+    assert RFE(ridge, n_features_to_select=1).fit(X, X[:, 1]).support_.tolist() == [False, True]
+    selector = SequentialFeatureSelector(ridge, n_features_to_select=1, cv=2)
+    with pytest.raises(ValueError, match="use RFE"):
+        selector.fit(X, X[:, 1])
+    common = world.bcast(X)
+    assert selector.fit(common, common[:, 1]).support_.tolist() == [False, True]
+    assert_refused(world, StackingRegressor([("own", peer.Ridge())], ridge, cv=2), X, X[:, 1], "estimators_")
+    StackingRegressor([("common", ridge)], ridge, cv=2).fit(X, X[:, 1])
+
+
+def test_what_cannot_be_compared_is_refused_unless_it_is_allowed_or_needs_no_fit(world):
+    X, y = site(world.rank)
+    X = X[["age", "dose"]]
+    assert_refused(
+        world, make_pipeline(Locked(), Ridge()), X, y, 'cannot compare .*"locked".*allow="own_preprocessing"'
+    )
+    right = Ridge(algorithm="newton").fit(X, y).coef_
+    for step, allow in ((Locked(), "own_preprocessing"), (LockedWithoutFit(), ())):
+        assert np.array_equal(make_pipeline(step, Ridge(algorithm="newton", allow=allow)).fit(X, y)[-1].coef_, right)
+
+
+def test_steps_on_a_common_table_pass_unless_they_are_unseeded(world):
+    X = np.random.default_rng(0).normal(size=(60, 30))
+    ridge = Ridge(algorithm="newton")
+    assert_refused(world, make_pipeline(TruncatedSVD(2, n_iter=1), ridge), X, X[:, 0], "random_state")
+    for step in (
+        TruncatedSVD(2, random_state=0),
+        steps.KBinsDiscretizer(3, strategy="uniform"),
+        steps.SplineTransformer(),
+    ):
+        right = make_pipeline(clone(step), peer.Ridge(tol=1e-10)).fit(X, X[:, 0])
+        np.testing.assert_allclose(make_pipeline(step, ridge).fit(X, X[:, 0]).predict(X), right.predict(X), atol=1e-4)

@@ -103,6 +103,7 @@ def test_max_iter_and_tol_count_rounds():
     [
         ({"C": 0}, FRAME, "C = 0: give a positive number"),
         ({"max_iter": 1.5}, FRAME, "max_iter = 1.5"),
+        ({"allow": "shared-rows"}, FRAME, "shared_rows"),
         ({"graph": "rnig"}, FRAME, "ring"),
         ({"algorithm": "nids", "compressor": "top-k:3"}, FRAME, "compress"),
         ({"standardize": True, "fit_intercept": False}, FRAME, "needs fit_intercept"),
@@ -116,6 +117,17 @@ def test_max_iter_and_tol_count_rounds():
 def test_bad_input_is_a_value_error(keys, frame, message):
     with pytest.raises(ValueError, match=message):
         LogisticRegression(**keys).fit(frame, LABELS)
+
+
+def test_absurd_sizes_are_refused():
+    with pytest.raises(ValueError, match="4,?294,?967,?296 features does not fit.*fewer columns"):
+        Ridge().fit(sparse.csr_array((8, 2**32)), np.arange(8))
+    with pytest.raises(ValueError, match="100 classes, on 200 rows, does not fit"):
+        LogisticRegression().fit(sparse.csr_array((200, 2**21)), np.arange(200) % 100)
+    rows = np.random.default_rng(0).normal(size=(202, 1))
+    with pytest.raises(ValueError, match="y has 102 classes in 202 rows"):
+        LogisticRegression().fit(rows, np.arange(202) % 102)
+    assert len(LogisticRegression(algorithm="newton").fit(rows, np.arange(202) % 101).classes_) == 101
 
 
 def test_scikit_learn_is_optional():

@@ -93,7 +93,12 @@ def test_a_configured_run_reads_the_names_and_the_text_of_a_frame(make, per_rank
     if per_rank:
         keys = {"graph": "complete:1", "data": data | {"per_rank": True}}
     job = decentral.configure(
-        **keys, problem="least-squares", algorithm="nids", step_size=0.1, rounds=2, out=str(tmp_path)
+        **keys,
+        problem={"name": "least-squares", "precondition": True},
+        algorithm="nids",
+        step_size=0.1,
+        rounds=2,
+        out=str(tmp_path),
     )
     names = decentral.coefficients(decentral.run(job)).names
     assert names == ["age", "region=APAC", "region=EU", "region=NA", "term=36 months", "term=60 months"]

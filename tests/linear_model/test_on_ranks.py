@@ -77,6 +77,17 @@ def test_ranks_go_on_together_until_the_coefficients_are_accurate(world):
     assert np.linalg.norm(model.coef_ - right) < 1e-3 * np.linalg.norm(right)
 
 
+def test_ranks_agree_on_names_and_spellings_as_sites_do(world):
+    own, y = FRAME[world.rank :: world.size], LABELS[world.rank :: world.size]
+    right = LogisticRegression(algorithm="newton").fit(own, y)
+    if world.rank == 1:
+        own = own.rename(columns=str.upper)
+    model = LogisticRegression(algorithm="newton").fit(own, y)
+    np.testing.assert_array_equal(model.predict_proba(own), right.predict_proba(own))
+    with pytest.warns(RunWarning, match='y has "no" in rank 0 and "No" in rank 1'):
+        model.fit(own, np.char.title(y) if world.rank == 1 else y)
+
+
 def test_groups_of_ranks_fit_their_own_models(world):
     group = world.Split(world.rank % 2)
     rows = own_rows(FRAME.age.to_numpy(), group)
@@ -92,9 +103,9 @@ def test_groups_of_ranks_fit_their_own_models(world):
         ({"C": 2}, "C is 1 on rank 0 and 2 on rank 1"),
         ({"class_weight": {"no": 2}}, 'class_weight is None on rank 0 and {"no": 2} on rank 1'),
         ({"graph": "path"}, 'graph is "ring" on rank 0 and "path" on rank 1'),
-        ({"X": FRAME.drop(columns="age")}, "only one of ranks 0 and 1 has the columns age"),
+        ({"X": FRAME.drop(columns="age")}, 'rank 1 lacks "age".*same columns. Pass text'),
         ({"X": FRAME.assign(age=np.nan)}, 'rank 1: the column "age" of X contains NaN'),
-        ({"X": FRAME.assign(age="old")}, "age"),
+        ({"X": FRAME.assign(age="old")}, '"age" has numbers .* in rank 1: .* dtype "category"$'),
         ({"X": FRAME[:0], "y": LABELS[:0]}, "rank 1: X has 0 sample"),
         ({"X": None}, "rank 1: X"),
         ({"y": LABELS[1:]}, "rank 1: y has the shape"),
@@ -133,9 +144,9 @@ def test_tables_that_differ_in_one_cell_all_count(world):
 
 def test_the_same_rows_on_only_some_ranks_give_a_warning(world):
     if world.size > 2:
-        first = max(world.rank - 1, 0)
+        own = slice(max(world.rank - 1, 0), None, world.size)
         with pytest.warns(RunWarning, match="ranks 0.* 1 have the same data"):
-            LogisticRegression(tol=1e-2).fit(FRAME[first:], LABELS[first:])
+            LogisticRegression(tol=1e-2).fit(FRAME[own], LABELS[own])
 
 
 def test_a_rank_without_weight_does_not_enter_the_standardization(world):
