@@ -212,8 +212,7 @@ def test_the_moments_of_many_blocks_take_a_few_matrices_of_memory(tmp_path):
 @pytest.mark.parametrize(
     ("problem", "message"),
     [
-        ({"l1": 0.1}, "would change problem.l1"),
-        ({"box": [0, 1]}, "would change problem.box"),
+        ({"prox": "terms.py:project"}, "would change problem.prox"),
         ({"name": "nonconvex-logistic"}, "works with the problems logistic"),
         ({"precondition": "yes"}, 'give true, false or "auto"'),
     ],

@@ -34,6 +34,7 @@ def job(out, method=None, **keys):
     usual = {
         "rounds": "auto",
         "published": True,
+        "objective": "benchmark",
         "graph": nx.lollipop_graph(3, 2),
         "data": (X, Y, OWNERS),
         "weighting": "samples",

@@ -26,7 +26,7 @@ def test_a_rank_keeps_to_its_own_files_and_sends_no_sample(tmp_path: Path, monke
     for i in range(5):
         Path(f"bad{i}.csv").write_text("a,label\n1,0\n" + ",1\n" * (i == 1))
     Path("auto.toml").write_text(COMMON + 'algorithm = "nids"\ntarget.gap = 1e-4\nrecord.metrics = ["test_loss_worst"]')
-    method = 'algorithm = { name = "d-psgd", step_size = 0.1, estimator = "saga" }\n'
+    method = 'algorithm = { name = "d-psgd", step_size = 0.1, estimator = "saga" }\nproblem.precondition = false\n'
     Path("faults.toml").write_text(COMMON + method + "faults = [{ round = 3, agents = [0] }]")
     status, _, err = mpirun(2, str(Path(__file__).with_name("audited_sites.py")))
     assert status == 0, err
