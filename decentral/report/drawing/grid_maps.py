@@ -12,7 +12,7 @@ import numpy as np
 
 from decentral.report.drawing import cost_plots, heat_cells
 from decentral.report.drawing.figures import COLUMN, PAGE, Picture, blank, not_shown, styled, words_above
-from decentral.report.drawing.heat_cells import LETTER, NOT_RUN, UNSTABLE, Cell
+from decentral.report.drawing.heat_cells import LETTER, NOT_RUN, REFUSED, UNSTABLE, Cell
 from decentral.report.escaping import for_matplotlib
 from decentral.report.reading.groups import Group, medians, value_in_words
 from decentral.report.reading.keys import is_factor, key_in_words
@@ -100,13 +100,14 @@ def picture(comparison: Comparison, cost: str = "", width: float | None = None) 
         for grid in grids
     ]
     most_across = max(len(grid.across) for grid in grids)
+    most_down = max(4, *(len(grid.down) for grid in grids))  # The name of the axis needs the height of four.
     width = width or (COLUMN if len(grids) == 1 and most_across <= 5 else PAGE)
     columns = min(len(grids), max(1, int(width / (0.55 + 0.4 * most_across))))
     lines = math.ceil(len(grids) / columns)
     letters = int((width / columns - 0.55) / most_across / LETTER)
     subject, in_caption = heat_cells.subject(comparison, cost)
     with styled():
-        figure = blank(width, 0.8 + lines * (0.6 + 0.26 * max(len(grid.down) for grid in grids)))
+        figure = blank(width, 0.8 + lines * (0.6 + 0.26 * most_down))
         panels = [figure.add_subplot(lines, columns, k + 1) for k in range(len(grids))]
         heat_cells.paint(panels, [_fitted(table, letters) for table in tables], "times worse than the best value")
         for panel, grid in zip(panels, grids, strict=True):
@@ -181,6 +182,8 @@ def _key(grids: Sequence[Grid], tables: Sequence[Sequence[Sequence[Cell]]]) -> l
         sentences.append("Red cells are unstable: at least half of their runs diverged, oscillated or had to restart.")
     if any(text.startswith(">") for text in texts):
         sentences.append("In gray cells, the runs ended short of the target.")
+    if NOT_RUN in texts or REFUSED in texts:
+        sentences.append("White cells were not run.")
     if repeated := medians([len(row.costs) for grid in grids for row in grid.rows.values()]):
         sentences.append(f"Cells are {repeated}.")
     return sentences

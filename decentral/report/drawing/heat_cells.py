@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 LETTER = 0.057  # inches, at 7 pt
-NOT_RUN, UNSTABLE = "not run", "unstable"
-MISS_COLORS = {DIVERGED: "#f0a58f", UNSTABLE: "#f0a58f", NOT_RUN: "white"}
+NOT_RUN, REFUSED, UNSTABLE = "not run", "refused", "unstable"
+MISS_COLORS = {DIVERGED: "#f0a58f", UNSTABLE: "#f0a58f", NOT_RUN: "white", REFUSED: "white"}
 """The background of a cell without a number. Any other such cell is gray."""
 TICKS = (1, 1.5, 2, 3, 5, 10, 20, 30)
 WORST_RATIO = 30.0  # the darkest color; one outlier must not make all other cells look alike
