@@ -31,6 +31,8 @@ STATE = re.compile(
 )
 WEIGHT = re.compile(r"(?i)w|weights?|value")
 TRUTH = {"false": 0.0, "no": 0.0, "f": 0.0, "n": 0.0, "true": 1.0, "yes": 1.0, "t": 1.0, "y": 1.0}
+MOST_ODD_CELLS = 3
+"""A column with more different words holds text, and is no flag."""
 COMPARED = 8
 """The number of leading columns that are checked as alternative endpoints."""
 
@@ -229,6 +231,11 @@ def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Cov
     mask = None
     are_edges = coverage.between
     for name, column in attributes.items():
+        if not coverage.all_arcs and (odd := _odd_cells_of_flag([*compress(column, are_edges)])):
+            links.doubt = links.doubt or (
+                f'{what}: column {name} has zeros and ones, but also "{odd[0]:.30}". If it marks which rows are edges, '
+                f"correct that cell and set graph.params.mask = {name}. If every row is an edge, set mask = false"
+            )
         values = _values(column)
         if values is None:
             if is_matrix and "0" in column:
@@ -261,6 +268,24 @@ def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Cov
         if binary:
             links.doubt = links.doubt or advice
     return mask
+
+
+def _odd_cells_of_flag(column: list[str]) -> list[str]:
+    """Return the cells without a number, if most cells of a column are zeros and ones, and it has no other numbers."""
+    flags = set()
+    odd = set()
+    for cell in set(column):
+        value = _values([cell])
+        if value is None or not np.isfinite(value[0]):
+            odd.add(cell)
+        elif value[0] in (0, 1):
+            flags.add(float(value[0]))
+        else:
+            return []
+        if len(odd) > MOST_ODD_CELLS:
+            return []
+    cells = [cell for cell in column if cell in odd]
+    return cells if flags == {0, 1} and 2 * len(cells) < len(column) else []
 
 
 def _values(column: list[str]) -> np.ndarray | None:

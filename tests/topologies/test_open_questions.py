@@ -70,6 +70,15 @@ def test_an_unknown_flag_is_refused(text):
     assert size("g.csv", text, mask=False) == (5, 6)
 
 
+@pytest.mark.parametrize("name", ["working", "connected"])
+@pytest.mark.parametrize("cell", ["", "n/a", "inf", "about 1"])
+def test_a_flag_with_a_cell_that_is_no_number_is_refused(name, cell):
+    text = FLAGS.replace("working", name).replace("b,c,1", f"b,c,{cell}")
+    with pytest.raises(GraphError, match=f'also "{cell}".*mask = "{name}"'):
+        size("g.csv", text)
+    assert size("g.csv", text, mask=False) == (5, 6)
+
+
 def test_a_flag_beside_a_known_mask_is_refused():
     text = "source,target,connected,working\na,b,1,1\nb,c,1,1\nc,d,1,1\nd,e,1,1\na,c,0,0\ne,a,1,"
     assert size("g.csv", text + "1\n") == (5, 5)
