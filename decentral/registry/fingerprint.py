@@ -26,6 +26,8 @@ import numpy as np
 from decentral.registry.own_files import INSTALLED, libraries_in
 
 LIBRARIES = {*sys.stdlib_module_names, "decentral", "topologies"} - {"__main__"}
+NO_MODULE = ("builtins", "types", "abc")
+"""What `exec` in an empty namespace, `type` and `make_dataclass` may state as the module of a user's class."""
 BOOKKEEPING = {
     "__module__", "__doc__", "__dict__", "__weakref__", "__annotations__", "__annotate_func__", "__annotations_cache__",
     "__firstlineno__", "__slotnames__", "__dataclass_params__", "__orig_bases__", "__parameters__", "_abc_impl",
@@ -158,7 +160,8 @@ class _Walk:
 
     def _parts_of_class(self, kind: type) -> Iterator[Any]:
         yield kind.__qualname__
-        if is_library(kind.__module__) and kind.__module__ not in ("types", "abc"):  # `type(...)` may give these.
+        is_homeless = kind.__module__ in NO_MODULE and hasattr(kind, "__weakref__")  # Types in C lack that member.
+        if is_library(kind.__module__) and not is_homeless:
             yield kind.__module__
             return
         yield kind.__bases__

@@ -14,6 +14,7 @@ import pytest
 import decentral
 from decentral import algorithms, compressors, estimators, problems
 from decentral.errors import ConfigError
+from decentral.registry import objects
 
 pytestmark = pytest.mark.core
 
@@ -87,6 +88,11 @@ def test_an_edit_of_what_a_class_reads_gives_a_new_result_even_with_resume(tmp_p
     edited = decentral.run(job(tmp_path, cell(CELL.replace(*edit))["Mine"]), resume=True)
     assert edited.folder != first.folder
     assert not np.array_equal(edited.x, first.x)
+
+
+def test_classes_without_a_module_are_told_apart():
+    names = {objects.register(cell(f"class Mine: step = {step}", {"other": 0})["Mine"]) for step in (1, 1, 2)}
+    assert len(names) == 2
 
 
 def test_a_global_that_changes_after_configure_is_noticed(tmp_path):
