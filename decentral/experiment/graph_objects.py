@@ -45,7 +45,7 @@ def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str
     if weights is None and (a := _matrix(topology)) is not None:
         if is_mixing(a):
             weights = topology
-        elif not np.isin(a[~np.eye(*a.shape, dtype=bool)], (0, 1)).all():
+        elif not np.isin(np.triu(a, 1) + np.tril(a, -1), (0, 1)).all():
             log.warning("the entries of the graph's matrix are not used as weights, because its rows do not sum to 1")
     matrix = weights.get("matrix") if isinstance(weights, dict) else weights
     if matrix is not None and not isinstance(matrix, str):
