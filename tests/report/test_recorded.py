@@ -72,9 +72,10 @@ def test_study_and_compare_say_once_that_edge_weights_are_ignored(command, tmp_p
         'vary.graph.topology = ["weak.graphml", "strong.graphml", "plain.graphml"]'
     )
     study = ("study", "s.toml", "--workers", "1")
-    for arguments in (study, study, ("compare", "results/s")):  # The second study reuses the runs.
+    named = [(study, "4 runs of LEAD")] * 2  # The second study reuses the runs.
+    for arguments, who in [*named, (("compare", "results/s"), "LEAD (weak) and LEAD (strong)")]:
         (line,) = [line for line in command(*arguments).out.splitlines() if "edge weights" in line]
-        assert "LEAD (weak) and LEAD (strong)" in line and "plain" not in line
+        assert who in line and "plain" not in line
 
 
 def test_a_run_records_the_warnings_about_data_that_an_earlier_run_has_loaded(tmp_path):

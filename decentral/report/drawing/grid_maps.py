@@ -8,8 +8,6 @@ from dataclasses import dataclass, replace
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-import numpy as np
-
 from decentral.report.drawing import cost_plots, heat_cells
 from decentral.report.drawing.figures import COLUMN, PAGE, Picture, blank, not_shown, styled, words_above
 from decentral.report.drawing.heat_cells import LETTER, NOT_RUN, REFUSED, UNSTABLE, Cell
@@ -138,7 +136,7 @@ def _cells(comparison: Comparison, cost: str) -> dict[Group, Cell]:
             cell = Cell(UNSTABLE)
         places.setdefault(row.group.where, {})[row.group] = cell
     is_maximized = not comparison.to and comparison.rows[0].best_is_largest
-    cells = {}
+    cells: dict[Group, Cell] = {}
     for place in places.values():
         cells |= dict(zip(place, heat_cells.with_ratios(list(place.values()), is_maximized), strict=True))
     return {group: replace(cell, wins=bool(cell.ratio == 1)) for group, cell in cells.items()}
@@ -147,7 +145,7 @@ def _cells(comparison: Comparison, cost: str) -> dict[Group, Cell]:
 def _is_unstable(row: Row) -> bool:
     """Whether at least half of the runs failed with the values of their cell."""
     failed = [run.is_unstable for run in row.group.runs if not run.refused]
-    return bool(failed) and np.mean(failed) >= 0.5
+    return bool(failed) and 2 * sum(failed) >= len(failed)
 
 
 def _fitted(table: Sequence[Sequence[Cell]], letters: int) -> list[list[Cell]]:
