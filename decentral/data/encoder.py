@@ -22,20 +22,6 @@ Input = dict[str, Any]
 GAP = "(missing)"
 """The value that data.missing = "fill" gives to the empty cells of a text column."""
 FRACTION = re.compile(r"[-+]?\d+[.,]\d+")
-MOST_VALUES = 1000
-MANY_VALUES = 20
-FEW_ROWS = 5
-
-
-def looks_like_names(counts: Iterable[tuple[int, int]]) -> bool:
-    """Whether a text column has many values of few rows each. It must then be declared as categorical, or left out.
-
-    `counts` has the number of values and the number of rows at each site. A site with a handful of values does not count.
-    """
-    doubtful = [
-        values for values, rows in counts if values > MOST_VALUES or (values > FEW_ROWS and rows <= FEW_ROWS * values)
-    ]
-    return sum(doubtful) > MANY_VALUES
 
 
 def meaning(value: str) -> str:
