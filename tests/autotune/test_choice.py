@@ -28,6 +28,7 @@ def folder(tmp_path, monkeypatch):
 
 def job(**keys):
     usual = {"rounds": "auto", "published": True, "graph": "ring:6", "data": DATA, "l2": 1e-3, "estimator": "saga"}
+    usual["objective"] = "benchmark"
     return decentral.configure(**usual | {"target": {"grad_norm_sq_worst": 1e-8}} | keys)
 
 

@@ -74,6 +74,7 @@ def test_trials_that_end_before_a_pass_over_the_table_do_not_starve_the_step(tmp
     X = np.hstack([np.eye(5)[rng.choice(5, 12000, p=rng.dirichlet(np.full(5, 0.4)))] for _ in range(4)])
     y = X @ rng.normal(size=20) + rng.logistic(size=len(X)) > 0
     keys = FLAT | {"graph": "path:3", "data": (X, y.astype(int)), "split": "sorted", "out": str(tmp_path)}
+    keys["objective"] = "benchmark"
     setup = decentral.setup(decentral.configure(**keys, algorithm="lead", estimator=SAGA), optimum=False)
     assert setup.method.step_size > 2 * setup.facts.step
 

@@ -82,7 +82,7 @@ def test_a_slip_gets_a_suggestion(arguments: str, sentence: str, config: Path, c
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("path", FOREIGN_KEYS)
+@pytest.mark.parametrize("path", [path for path in FOREIGN_KEYS if path != "data.objective"])  # It takes no number.
 def test_a_foreign_key_in_a_file_points_to_a_key_that_exists(path: str, config: Path, command: Command) -> None:
     overrides = ["rounds=", "algorithm.estimator=sgd"]
     assert experiment.load(config, [*overrides, f"{path}=4"]) != experiment.load(config, overrides)

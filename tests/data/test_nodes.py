@@ -31,7 +31,7 @@ def configured(values: list[Any], column: str = "site", edges: str = STAR, graph
     Path("g.csv").write_text(edges)
     Path("d.csv").write_text(f"a,{column},label\n" + "".join(f"{i / 7},{v},{i % 2}\n" for i, v in enumerate(values)))
     data = {"path": "d.csv", **({"group": "site"} if column == "site" else {}), **keys}
-    return parse({"rounds": 2, "graph": graph, "algorithm": METHOD, "data": data})
+    return parse({"rounds": 2, "graph": graph, "algorithm": METHOD, "data": data, "problem": {"precondition": False}})
 
 
 def holdings(e: Any) -> tuple[dict[str, int], str]:
@@ -91,13 +91,17 @@ def test_rows_outside_the_largest_component_are_left_out() -> None:
 
 def test_arrays_name_the_nodes_of_a_networkx_graph() -> None:
     X, y, graph = np.arange(6.0)[:, None], np.arange(6) % 2, nx.Graph([("n10", "n2"), ("n10", "n1")])
-    e = decentral.configure(graph=graph, data=(X, y, ["n10"] * 3 + ["n2"] * 2 + ["n1"]), algorithm=METHOD)
+    e = decentral.configure(
+        graph=graph, data=(X, y, ["n10"] * 3 + ["n2"] * 2 + ["n1"]), algorithm=METHOD, precondition=False
+    )
     assert [*holdings(e)[0].items()] == [("n1", 1), ("n2", 2), ("n10", 3)]
 
 
 def test_a_frame_with_text_columns_and_arrays() -> None:
     frame = pandas.DataFrame({"ward": [*"abab"], "age": [0.5, 0.1, 0.2, 0.3]})
-    e = decentral.configure(graph=[("u", "v")], data=(frame, [0, 1, 1, 0], [*"uvvv"]), algorithm=METHOD)
+    e = decentral.configure(
+        graph=[("u", "v")], data=(frame, [0, 1, 1, 0], [*"uvvv"]), algorithm=METHOD, precondition=False
+    )
     sizes, logged = holdings(e)
     assert sizes == {"u": 1, "v": 3} and '"ward" (2 values)' in logged
 

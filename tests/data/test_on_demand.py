@@ -72,7 +72,7 @@ def experiment(table):
             "rounds": 2,
             "data": table,
             "graph": {"topology": "ring:3"},
-            "problem": {"name": "softmax"},
+            "problem": {"name": "softmax", "precondition": False},
             "algorithm": {"name": "d-psgd", "step_size": 1e-3},
             "record": {"metrics": ["loss"]},
         }

@@ -12,6 +12,7 @@ from decentral.errors import ConfigError, DataError
 pytestmark = [pytest.mark.core, pytest.mark.filterwarnings("ignore::decentral.errors.RunWarning")]
 
 KEYS = {"graph": "ring:3", "algorithm": "nids", "problem": "least-squares", "step_size": 0.01, "rounds": 3}
+KEYS["precondition"] = False
 
 
 @pytest.fixture(autouse=True)

@@ -63,7 +63,7 @@ def write(rows, features):
 
 
 def experiment(table):
-    keys = {"graph": "path:2", "problem": "softmax", "algorithm": "d-psgd", "step_size": 1e-3}
+    keys = {"graph": "path:2", "problem": "softmax", "algorithm": "d-psgd", "step_size": 1e-3, "precondition": False}
     return decentral.configure(data={"test": 0.2} | table, record={"metrics": ["loss"]}, **keys)
 
 

@@ -123,7 +123,7 @@ def test_the_state_is_estimated_once_the_width_is_known(tmp_path: Path, monkeypa
     (tmp_path / "rows.svm").write_text("1 1:1\n-1 1000000:1\n" * 50)
     monkeypatch.setattr(memory, "available_memory", lambda: 10**9)
     data = {"name": "file", "path": str(tmp_path / "rows.svm")}
-    with pytest.raises(ConfigError, match="100 rows of 1,000,000 features, most of it for the state"):
+    with pytest.raises(ConfigError, match="100 rows of 1,000,001 features, most of it for the state"):
         decentral.setup(decentral.configure(graph="ring:50", algorithm="lt-admm-cc", data=data))
 
 

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 from scipy import sparse
 from sklearn import linear_model as peer
-from sklearn.exceptions import ConvergenceWarning
 from sklearn.metrics import log_loss
 
 import decentral
@@ -123,12 +122,12 @@ def test_a_run_with_more_columns_than_rows_warns_of_a_loose_target(tmp_path):
     ]
 
 
-def test_a_fit_with_more_columns_than_rows_is_right_or_warns(monkeypatch):
+def test_a_fit_with_more_columns_than_rows_is_right(monkeypatch):
     monkeypatch.setattr("decentral.preparation.preconditioning.MOST_ROTATED", 50)
     features = np.random.default_rng(1).normal(size=(20, 200))
     y = SCORE[:20]
-    with pytest.warns(ConvergenceWarning, match="the coefficients are about"):
-        Ridge(1e-9, max_iter=1000).fit(features, y)
+    nearly_unpenalized = peer.Ridge(1e-9, solver="svd").fit(features, y)
+    assert np.allclose(Ridge(1e-9, max_iter=1000).fit(features, y).coef_, nearly_unpenalized.coef_, atol=1e-4)
     assert np.allclose(Ridge(10.0).fit(features, y).coef_, peer.Ridge(10.0).fit(features, y).coef_, atol=1e-6)
     right = peer.LogisticRegression(C=0.1, tol=1e-12, solver="newton-cholesky").fit(features, y > 0)
     assert np.allclose(LogisticRegression(C=0.1).fit(features, y > 0).coef_, right.coef_, atol=1e-6)

@@ -16,7 +16,7 @@ FEATURES = RNG.normal(size=(40, 3)) + np.outer(2 * LABELS - 1, [1, 0, 0]) + [0, 
 def run(out, name, problem="logistic", **keys):
     """Each agent has one class, so it learns only by mixing."""
     table = {"graph": "path:2", "data": (FEATURES, LABELS, LABELS), "problem": problem, "rounds": 60, "out": str(out)}
-    table["defaults"] = "0.16.0"
+    table["objective"] = "benchmark"
     return decentral.run(table | {"algorithm": {"name": name, **keys}}, try_remedies=False)
 
 

@@ -106,6 +106,7 @@ def memory_of_options():
     Path(f"sparse{ranks.rank}.svm").write_text(f"0 1:{ranks.rank + 1}\n1 {D}:2\n")
     ranks.comm.Barrier()
     on_sites = {"algorithm": "nids", "problem": "least-squares", "record": {"metrics": ["loss"]}}
+    on_sites["objective"] = "benchmark"
     backwards = {"placement": list(reversed(range(ranks.size)))}
     options = {
         "search": on_sites | {"data": {"path": "sparse{agent}.svm", "scale": "maxabs", "fewest_rows": 1}},

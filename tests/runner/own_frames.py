@@ -88,7 +88,8 @@ def classes_keep_their_type():
     frame, y = share(world.rank)
     for labels, classes in ((y > 0, [0, 1]), (np.where(y > 0, "1", "2"), ["1", "2"])):
         data = {"X": frame, "y": labels} | POOLED
-        outcome = decentral.run(RIDGE | {"data": data, "problem": "logistic", "rounds": 1, "step_size": 0.1})
+        keys = {"data": data, "problem": "logistic", "rounds": 1, "step_size": 0.1, "precondition": False}
+        outcome = decentral.run(RIDGE | keys)
         assert decentral.coefficients(outcome).classes == classes
 
 

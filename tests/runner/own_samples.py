@@ -12,6 +12,7 @@ from decentral.errors import DecentralError
 
 world = MPI.COMM_WORLD
 RIDGE = {"graph": "path:3", "algorithm": "nids", "problem": "least-squares", "l2": 0.5, "step_size": 0.3, "rounds": 6}
+RIDGE["precondition"] = False
 
 
 def shares(seed):

@@ -39,10 +39,14 @@ CONVEX = {
     "softmax": {"data": DENSE, "problem": "softmax", "algorithm": ADMM | {"estimator": "saga"}},
     "table": {
         "data": {"path": "table.csv", "label": "y", "split": "sorted"},
+        "problem": {"precondition": False},
         "algorithm": {"name": "nids", "step_size": 0.1, "estimator": {"name": "l-svrg", "batch": 3}},
         "record": {"every": 1, "metrics": ["gap", "consensus", "grad_norm_sq_worst"]},
     },
-    "sparse": {"data": {"path": "sparse.svm", "scale": "maxabs"}, "algorithm": {"name": "fedavg", "step_size": 0.1}},
+    "sparse": {
+        "data": {"path": "sparse.svm", "scale": "maxabs", "objective": "benchmark"},
+        "algorithm": {"name": "fedavg", "step_size": 0.1},
+    },
 }
 NETWORKS = {
     "model": {"data": DENSE, "problem": MODEL, "algorithm": ADMM | {"estimator": {"name": "svrg", "batch": 4}}},

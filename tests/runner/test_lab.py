@@ -50,6 +50,7 @@ SITES = """
 rounds = 250
 graph = "ring:3"
 algorithm = { name = "lead", estimator = "saga", step_size = 0.001 }
+problem = { precondition = false }
 data = { path = "site{agent}.csv", scale = "standard", test = 0.2 }
 record = { every = 50, checkpoint = 50 }
 """

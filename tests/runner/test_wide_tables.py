@@ -80,11 +80,12 @@ def test_a_target_that_is_not_the_optimum_ends_the_run():
 
 
 @pytest.mark.mpi
-def test_ranks_end_in_the_same_round(world, tmp_path):
+def test_ranks_end_in_the_same_round(tmp_path):
     from mpi4py import MPI
 
-    keys = KEYS | {"graph": f"path:{world.size}", "out": str(MPI.COMM_WORLD.bcast(tmp_path))}
+    world = MPI.COMM_WORLD
+    keys = KEYS | {"graph": f"path:{world.size}", "out": str(world.bcast(tmp_path))}
     outcome = decentral.run(keys)
-    assert outcome.status == "target" and len(set(MPI.COMM_WORLD.allgather(outcome.rounds))) == 1
+    assert outcome.status == "target" and len(set(world.allgather(outcome.rounds))) == 1
     if world.rank == 0:
         assert error_of(outcome) < 1e-3

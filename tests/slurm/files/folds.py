@@ -31,7 +31,7 @@ def held_round(*arguments):
 usual_round, NIDS.round = NIDS.round, held_round
 for fold in [(0, 2, 4), (1, 3), ()][color]:
     keep = np.arange(100) % 5 != fold
-    keys = {"problem": "least-squares", "algorithm": "nids", "step_size": 1e-3, "rounds": 2000}
+    keys = {"problem": "least-squares", "algorithm": "nids", "step_size": 1e-3, "rounds": 2000, "precondition": False}
     keys |= {"graph": f"ring:{group.size}", "data": {"X": X[keep], "y": y[keep], "per_rank": True}}
     outcome = decentral.run(keys, ranks=group, resume=True)
     if group.rank == 0:
