@@ -33,6 +33,7 @@ def configured(path: str = "site{agent}.csv", top: dict[str, Any] | None = None,
             "rounds": 5,
             "graph": "ring:3",
             "algorithm": METHOD,
+            "problem": {"precondition": False},
             "data": {"path": path, "intercept": False, **data},
             **(top or {}),
         }
