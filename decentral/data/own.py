@@ -109,7 +109,8 @@ def _sets(found: Any, on_demand: bool) -> tuple[list[tuple[Array, Array]], Array
         )
     train, agent = parts[0], None
     if isinstance(train, tuple) and len(train) == 3:
-        train, agent = train[:2], train[2]
+        agent = train[2]
+        train = train[:2]
     sets = [arrays(train, on_demand)]
     if len(parts) > 1:
         try:
