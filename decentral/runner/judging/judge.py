@@ -145,8 +145,15 @@ class Judge:
             return None
         ending = health.first_ending(self._progress_rules, index, row)
         if ending is None and self.experiment.has_auto_rounds and self.output.overtime is None:
+            if self.is_fit and self._is_slow(row):
+                return Ending(Reason.FINISHED, int(row["round"]), "Newton steps will finish the fit", Cause.ROUND_LIMIT)
             self._warn_if_late(row)
         return ending
+
+    def _is_slow(self, row: Row) -> bool:
+        """Whether a run that has settled has not yet made a third of its rounds, as with a far value in a column."""
+        course = self.course
+        return course.begins_span and course.has_settled and self.forecast(row) > 2 * course.age
 
     def _follow_best(self, row: Row) -> Ending | None:
         """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
