@@ -84,7 +84,7 @@ def _compare(hashes: dict[int, list[int]], total: int, rows: int, gather: Gather
         sent = {agent: sorted(whole >> shift for whole in own) for agent, own in hashes.items()}
         holders: dict[int, list[int]] = defaultdict(list)
         for site in gather(sent.copy):
-            for short, count in Counter(site).items():
+            for short, count in Counter[int](site).items():
                 holders[short].append(count)
         lone += sum(counts[0] for counts in holders.values() if len(counts) == 1)
         common = [counts for counts in holders.values() if len(counts) > 1]
