@@ -28,7 +28,8 @@ FOREIGN_KEYS = {
 """Configuration keys, and what other tools call them. Messages point from those names to ours, but never accept them."""
 TOP_LEVEL_KEYS = (
     "name", "seed", "rounds", "max_rounds", "epochs", "out", "target", "dtype", "device", "x0", "published", "faults",
-    "extrapolate", "graph", "problem", "data", "algorithm", "record", "transport", "time", "network", "schedule",
+    "extrapolate", "sweep", "graph", "problem", "data", "algorithm", "record", "transport", "time", "network",
+    "schedule",
 )  # fmt: skip
 """The keys that TOML puts into the last table if they are appended to a file."""
 PACKAGES = {"PIL": "pillow", "sklearn": "scikit-learn"} | dict.fromkeys(("matplotlib", "jinja2"), "matplotlib jinja2")

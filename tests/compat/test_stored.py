@@ -148,7 +148,7 @@ def test_a_new_key_of_a_method_counts_only_if_it_is_used(monkeypatch):
     )
     before = digests()
     newer = dataclasses.make_dataclass("LEAD", [("extra", float, 0.5)], bases=(lead.LEAD,), frozen=True)
-    newer.__module__ = lead.__name__
+    newer.__module__, newer.name = lead.__name__, lead.LEAD.name
     monkeypatch.setattr(lead, "LEAD", newer)
     assert digests() == before and decentral.parse({"algorithm": "mine.py:Mine"}).algorithm["own"] == 1
     same, other = (decentral.parse({"algorithm": {"name": "lead", "extra": extra}}) for extra in (0.5, 0.6))
