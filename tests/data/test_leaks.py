@@ -22,6 +22,7 @@ def train(how, X, ranks, folder, **keys):
         pd.DataFrame(X).add_prefix("x").assign(label=y).to_csv(folder / f"{ranks.rank}.csv", index=False)
         data = {"path": str(folder / "{agent}.csv")}
     job = {"graph": f"complete:{ranks.size}", "problem": "least-squares", "algorithm": "nids", "step_size": 0.01}
+    job["precondition"] = False
     job |= {"data": data | keys | {"scale": "standard"}, "rounds": 1, "out": str(folder / "results")}
     return decentral.run(decentral.configure(**job), ranks=ranks)
 
