@@ -86,10 +86,12 @@ def added_later() -> Any:
     return dataclasses.field(default=None, metadata={"added_later": True})
 
 
-def drop_later_fields(state: Any, stored: Collection[str]) -> None:
+def drop_later_fields(state: Any, stored: Collection[str], prefix: str = "") -> None:
     """Set the fields to None that are `added_later` and not among the `stored` names."""
     for field in dataclasses.fields(state):
-        if field.metadata.get("added_later") and field.name not in stored:
+        if dataclasses.is_dataclass(inner := getattr(state, field.name)):
+            drop_later_fields(inner, stored, f"{prefix}{field.name}.")
+        elif field.metadata.get("added_later") and prefix + field.name not in stored:
             setattr(state, field.name, None)
 
 

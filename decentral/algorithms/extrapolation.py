@@ -9,6 +9,14 @@ After each block, the state is replaced by the combination of the last `MEMORY` 
 All agents have the same weights. So references stay equal to their copies, dual variables still sum to zero, and no vector
 is sent. (1) needs only the inner products of the newest change with the others, as one mean over all agents.
 
+(1) assumes exact and linear rounds. Two safeguards cover the other cases, and need no further messages:
+
+- Noise, or a gradient that grows along the path, makes (1) prefer old states, and the run stalls. So each state has a
+  *position* t_j: a block adds 1 to it, and (2) combines the positions like the states. If Σ_j w_j t_j would undo most
+  of the newest block, the state stays as it is.
+- Where the loss is nearly linear, as far from the optimum, a long jump of (2) overshoots, and the next block runs
+  back. Then the state returns to where it was before the jump, and the history begins anew.
+
 Walker, Ni. Anderson acceleration for fixed-point iterations. SIAM J. Numer. Anal. 2011.
 """
 
@@ -28,11 +36,15 @@ from decentral.algorithms.checks import declared
 from decentral.errors import ConfigError
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.traffic import HEADER
-from decentral.state import Agents, Array, rows
+from decentral.state import Agents, Array, added_later, rows
 
 MEMORY = 10
 RIDGE = 1e-4
 """λ of (1)."""
+LARGEST_RETREAT = 0.5
+"""(2) may lower the position by this many blocks, as it does to cancel an oscillation."""
+LONG_JUMP, OVERSHOOT = 2.0, 0.5
+"""A jump over more blocks is withdrawn if the next change reverses more than this share of the previous one."""
 PASSES = 4
 """A block passes over the data this often. In a shorter one the noise of the samples dominates, and (2) amplifies it."""
 SHORTEST_BLOCK, USUAL_BLOCK, LONGEST_BLOCK = 3, 5, 10
@@ -56,11 +68,13 @@ class History:
     Attributes:
         start: The models at the start of the current block.
         products: Each agent's copy of the inner products of the changes, shape (n, MEMORY, MEMORY).
+        positions: Each agent's copy of the t_j, counted from the start of the current block, shape (n, MEMORY).
     """
 
     blocks: list[Block]
     start: Agents
     products: Agents
+    positions: Agents | None = added_later()
 
 
 def block_length(samples: int, local_steps: int, batch: int) -> int:
@@ -106,7 +120,12 @@ def with_history(state: Any, history: History) -> Any:
 
 def empty_history(state: Any) -> History:
     blocks = [Block(copy.deepcopy(state), np.zeros_like(state.x)) for _ in range(MEMORY)]
-    return History(blocks, state.x.copy(), np.zeros((len(state.x), MEMORY, MEMORY)))
+    return History(blocks, state.x.copy(), np.zeros((len(state.x), MEMORY, MEMORY)), _consecutive(len(state.x)))
+
+
+def _consecutive(agents: int) -> Agents:
+    """Return the positions of blocks between which nothing was extrapolated."""
+    return np.tile(np.arange(1.0 - MEMORY, 1.0), (agents, 1))
 
 
 def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
@@ -116,9 +135,37 @@ def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
         hood.settle()
         _remember(state, history)
         _add_products(history, done - 1, hood)
-        _combine(state, history.blocks, weights_of(history.products[0]))
+        _extrapolate(state, history)
     if done % block == 0:
         history.start[...] = state.x
+
+
+def _extrapolate(state: Any, history: History) -> None:
+    """Apply (2) with its safeguards, once the history has the newest block."""
+    if history.positions is None:  # The checkpoint is from before 0.18.0.
+        history.positions = _consecutive(len(state.x))
+    products = history.products[0]
+    positions = np.append(history.positions[0, 1:], 1.0)
+    has_jumped = positions[-2] < -LONG_JUMP
+    if has_jumped and products[-1, -2] < -OVERSHOOT * products[-2, -2]:
+        _withdraw(state, history)
+        return
+    weights = weights_of(products)
+    jump = math.fsum(weights * (positions - 1))
+    if jump >= -LARGEST_RETREAT:
+        _combine(state, history.blocks, weights)
+        positions -= jump
+    history.positions[...] = positions - 1
+
+
+def _withdraw(state: Any, history: History) -> None:
+    """Return to the state before the last extrapolation, and forget all blocks."""
+    for array, old in _arrays_beside(state, history.blocks[-2].end):
+        array[...] = old
+    for block in history.blocks:
+        block.change[...] = 0
+    history.products[...] = 0
+    history.positions = _consecutive(len(state.x))
 
 
 def _arrays_beside(state: Any, end: Any) -> list[tuple[Array, Array]]:

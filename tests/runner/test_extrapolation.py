@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, replace
 
+import networkx as nx
 import numpy as np
 import pytest
 
@@ -12,7 +13,8 @@ from decentral.errors import ConfigError
 from decentral.experiment import memory
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import read_runs
-from decentral.state import nbytes, rows
+from decentral.state import Agents, nbytes, rows
+from tests.cases import hood_of
 from tests.runner.histories import Mishap, Observer
 
 SAGA = {"name": "saga", "batch": 20}
@@ -180,3 +182,69 @@ def test_the_bits_are_the_same_on_any_number_of_ranks(method, dtype, tmp_path):
             assert array.tobytes() == expected[name][getattr(shared.hood, kind)].tobytes(), name
     assert shared.hood.sum(np.array([float(shared.hood.wire_bytes)]))[0] == alone.hood.wire_bytes
     shared.close()
+
+
+def far_start(seed, x0):
+    random = np.random.default_rng(seed)
+    X = 5 * random.normal(size=(60, 3))
+    y = (X @ random.normal(size=3) > random.logistic(size=60)).astype(int)
+    return {
+        "data": {"X": X, "y": y, "split": "sorted"}, "problem": {"name": "logistic", "l2": 0.01, "precondition": False},
+        "graph": "complete:6", "x0": x0, "target": {"grad_norm_sq_worst": 1e-8}, "rounds": 2000,
+    }  # fmt: skip
+
+
+def test_from_a_far_start_it_still_saves_rounds(tmp_path):
+    method = {"name": "cedas", "estimator": "full"}
+    shares = []
+    for seed in range(5):
+        plain, extrapolated = (run(tmp_path, method, **far_start(seed, 30.0), extrapolate=on) for on in (False, True))
+        assert plain.status == extrapolated.status == "target"
+        shares.append(extrapolated.rounds / plain.rounds)
+    assert np.median(shares) < 0.6  # Without the safeguards it is 1.3.
+
+
+@dataclass
+class Point:
+    x: Agents
+
+
+def after_blocks(*changes):
+    """Return x at the end of the last block and after its extrapolation, if the blocks change x by these numbers."""
+    hood, state = hood_of(nx.path_graph(2)), Point(np.zeros((2, 1)))
+    state = extrapolation.with_history(state, extrapolation.empty_history(state))
+    for done, change in enumerate(changes, start=2):
+        state.x += change
+        reached = state.x[0, 0]
+        extrapolation.after_round(state, done, 1, hood)
+    return reached, state.x[0, 0]
+
+
+@pytest.mark.core
+def test_it_does_not_go_back_when_the_changes_grow():
+    reached, combined = after_blocks(1.0, 1.1)
+    assert combined == reached
+    reached, combined = after_blocks(1.0, -0.5)  # An oscillation is still cancelled.
+    assert combined == pytest.approx(2 / 3, rel=1e-3)
+
+
+@pytest.mark.core
+def test_a_long_jump_is_withdrawn_if_the_next_block_runs_back():
+    before, jumped = after_blocks(1.0, 0.9)
+    assert jumped > 9
+    assert after_blocks(1.0, 0.9, -0.5)[1] == before
+    assert after_blocks(1.0, 0.9, -0.4)[1] > 5
+    before, _ = after_blocks(1.0, 0.5)  # a jump of one block
+    assert after_blocks(1.0, 0.5, -0.3)[1] > before + 0.05
+
+
+def test_a_checkpoint_of_0_17_without_positions_resumes(no_search, tmp_path, monkeypatch):
+    method = {"estimator": SAGA}
+    with monkeypatch.context() as patch:
+        patch.setattr(extrapolation, "_consecutive", lambda agents: None)
+        patch.setattr(extrapolation, "_extrapolate", lambda state, history: None)
+        run(tmp_path, method, **FIXED | {"rounds": 14})
+    observer = Observer(Mishap())
+    resumed = decentral.run(configured(tmp_path, method, **FIXED | {"rounds": 200}), resume=True, watch=observer)
+    plain = run(tmp_path, method, **FIXED | {"rounds": 200}, extrapolate=False)
+    assert observer.first == 14 and resumed.row["grad_norm_sq"] < 0.01 * plain.row["grad_norm_sq"]
