@@ -34,6 +34,7 @@ except ImportError as error:
 import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
+from decentral.integrations._held_mean import HeldMean
 from decentral.integrations._peers import mean_models, wait_for_all, wrap_overrides
 from decentral.torch.loop.averaging import average_copy, averaged_copies
 from decentral.torch.loop.optimizer.optimizers import optimized
@@ -51,8 +52,8 @@ lockstep.announce()
 class Accelerator(accelerate.Accelerator):
     """An `accelerate.Accelerator` that calls `decentral.torch.join` on a model as soon as it and its optimizer are prepared.
 
-    The ranks' models differ slightly until `end_training`. `averaged`, `get_state_dict`, `save_model` and `save_state` give
-    their mean. Call these, `load_state`, `free_memory` and `end_training` on all ranks.
+    The ranks' models differ slightly until `end_training`. `averaged`, `wait_for_everyone`, `get_state_dict`,
+    `save_model` and `save_state` give their mean. Call these, `load_state`, `free_memory` and `end_training` on all ranks.
 
     Args:
         join: The keyword arguments of `decentral.torch.join`. All other arguments go to `accelerate.Accelerator`.
@@ -72,6 +73,7 @@ class Accelerator(accelerate.Accelerator):
             )
         self.all_peers: list[decentral.torch.Peers] = []
         self._unjoined: list[torch.nn.Module] = []  # prepared for training, and without an optimizer so far
+        self._held_mean = HeldMean()
         self._is_preparing = False
         self._warned: set[str] = set()
         own = weakref.ref(self)  # the global hook must not keep the models alive
@@ -157,7 +159,10 @@ class Accelerator(accelerate.Accelerator):
             raise ConfigError(
                 "LOMO never calls optimizer.step(), in which the ranks exchange: choose another optimizer"
             )
+        if not self._held_mean.has_built_graph:
+            self._held_mean.release()
         super().backward(loss, **kwargs)
+        self._held_mean.release()
         if self.sync_gradients and self._open_peers:
             lockstep.share_overflow(self._open_peers, self.scaler, self._optimizers)
 
@@ -202,6 +207,7 @@ class Accelerator(accelerate.Accelerator):
         return super().free_memory(*objects)
 
     def _close(self, method: str) -> None:
+        self._held_mean.release()
         closing = self._open_peers
         for peers in closing:
             with the_job().named(f"accelerator.{method}"):
@@ -221,6 +227,7 @@ class Accelerator(accelerate.Accelerator):
 
         This call is COLLECTIVE.
         """
+        self._held_mean.release()
         is_nested = self._is_averaged()
         with ExitStack() as stack:
             with the_job().named("accelerator.averaged"):
@@ -229,6 +236,15 @@ class Accelerator(accelerate.Accelerator):
             if not is_nested:
                 stack.enter_context(self._mean_copies(self._models))
             yield
+
+    def wait_for_everyone(self) -> None:
+        """Wait for all ranks, and leave their mean in the models until the next training step, so that rank 0 can save it.
+
+        This call is COLLECTIVE. The first one after a step costs an average.
+        """
+        if self._models_differ():
+            self._held_mean.hold(self._open_peers, self._mean_model("wait_for_everyone"))
+        super().wait_for_everyone()
 
     @contextmanager
     def _mean_model(self, method: str, *exported: Any) -> Iterator[None]:
@@ -306,6 +322,7 @@ class Accelerator(accelerate.Accelerator):
             raise ConfigError("save_state needs a folder, or automatic_checkpoint_naming in the ProjectConfiguration")
         else:
             destination, scratch = Path(output_dir), Path(output_dir).parent
+        self._held_mean.release()
         wait_for_all("accelerator.save_state")
         with checkpoints.staged(destination, scratch) as folder:
             for number, peers in enumerate(self._open_peers if self.num_processes > 1 else ()):
@@ -339,6 +356,7 @@ class Accelerator(accelerate.Accelerator):
         folder = numbered[max(numbered)] if input_dir is None else Path(input_dir).expanduser()
         if not folder.is_dir():
             raise ConfigError(f'load_state: there is no folder "{folder}"')
+        self._held_mean.release()
         wait_for_all("accelerator.load_state")
         checkpoints.finish_saving(folder)
         super().load_state(str(folder), *args, **kwargs)

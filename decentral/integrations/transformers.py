@@ -8,6 +8,7 @@ Import it before `TrainingArguments` are created, and start the script with `dec
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -128,8 +129,10 @@ class PeersMixin(_Base):
         return peers.clip_grad_norm_(model.parameters(), self.args.max_grad_norm, wait=False)
 
     def _get_grad_norm(self, model: Any, grad_norm: Any = None) -> Any:
-        if grad_norm is None:  # there is no clipping
+        if grad_norm is None and (peers := self._open_peers) is not None:  # There is no clipping.
             self._share_overflow()
+            self.accelerator.unscale_gradients()
+            grad_norm = peers.clip_grad_norm_(model.parameters(), math.inf, wait=False)
         return super()._get_grad_norm(model, grad_norm=grad_norm)
 
     def _share_overflow(self) -> None:

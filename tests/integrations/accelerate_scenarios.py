@@ -90,6 +90,31 @@ def export(loop):
     record("export", inside=inside, state=state, after=after)
 
 
+def usual_ending(mode):
+    """The script saves on rank 0 after each epoch. Without these saves, it must train in the same way."""
+    loop = Loop(Accelerator, "ending", sgd=True)
+    accelerator = loop.accelerator
+    saved = []
+    for number in range(2):
+        loop.model.train(mode)
+        set_seed(number)
+        loop.epoch(number)
+        accelerator.wait_for_everyone()
+        if accelerator.is_main_process:
+            accelerator.save(accelerator.unwrap_model(loop.model), "ending.pt")
+        accelerator.wait_for_everyone()
+        saved.append(torch.load("ending.pt", weights_only=False))
+        saved[-1](torch.ones(8))
+    accelerator.free_memory()
+    plain = Loop(Accelerator, "ending", sgd=True)
+    for number in range(2):
+        plain.model.train(mode)
+        set_seed(number)
+        plain.epoch(number)
+    plain.accelerator.free_memory()
+    loop.record(f"ending_{mode}", saved=list(map(weights, saved)), end=weights(loop.model), plain=plain.own[1])
+
+
 def overflow():
     """One gradient of rank 1 is infinite in the second step."""
     scaler = torch.amp.GradScaler("cpu", init_scale=4.0)
@@ -212,6 +237,8 @@ def first_job():
         loop.accelerator.load_state(f"{exchange}/1")
         loop.run([2, 3]).record(f"{exchange}_resumed")
 
+    usual_ending(True)
+    usual_ending(False)
     overflow()
     several_models()
     misuse()

@@ -56,6 +56,17 @@ def test_exports_are_the_mean_model_and_leave_the_own_one(jobs):
         assert torch.equal(export["after"], whole["own"][3]) and not torch.equal(export["after"], mean)
 
 
+@pytest.mark.parametrize("trains_in_training_mode", [True, False])
+def test_the_usual_ending_saves_the_mean_model(jobs, trains_in_training_mode):
+    results = jobs[f"ending_{trains_in_training_mode}"]
+    for result in results:
+        for epoch in range(2):
+            torch.testing.assert_close(result["saved"][epoch], mean_at(results, epoch))
+        assert torch.equal(result["saved"][1], result["end"]) and not torch.equal(result["end"], result["own"][1])
+        tolerance = 0 if trains_in_training_mode else 0.01  # There, one gradient is that of the mean model.
+        torch.testing.assert_close(result["own"][1], result["plain"], atol=tolerance, rtol=0)
+
+
 def test_use_of_a_ranks_own_model_warns_once(jobs):
     warnings = [line for line in ours(jobs.err) if "a model of its own" in line]
     assert [line.split()[2] for line in warnings] == ["gather_for_metrics", "unwrap_model"]

@@ -217,6 +217,13 @@ def test_clipping_uses_the_norm_that_ddp_logs(jobs):
         assert logged(own, "grad_norm") == pytest.approx(logged(ddp, "grad_norm"), rel=0.07)
 
 
+def test_without_clipping_the_logged_norm_is_that_of_the_mean_gradient(jobs):
+    for own, ddp in zip(jobs["unclipped_ours"], jobs["unclipped_ddp"], strict=True):
+        assert logged(own, "grad_norm") and logged(own, "grad_norm") == pytest.approx(
+            logged(ddp, "grad_norm"), rel=0.07
+        )
+
+
 def test_a_subclass_saves_the_mean_model_which_is_computed_once_a_step(jobs):
     results = jobs["own_saving"]
     for result in results:

@@ -92,6 +92,11 @@ def unequal_data(name, kind, **keywords):
     changes = {"use_cpu": True, "save_steps": 8}
     train(f"sgd_{name}", make_trainer(kind, f"sgd_{name}", keywords, optim="sgd", **changes))
     train(f"adam_{name}", make_trainer(kind, f"adam_{name}", keywords, **changes))
+    if name != "control":
+        unclipped = make_trainer(
+            kind, f"unclipped_{name}", keywords, optim="sgd", max_grad_norm=0, max_steps=4, use_cpu=True
+        )
+        train(f"unclipped_{name}", unclipped)
     if name != "ddp":
         trainer = make_trainer(kind, f"from_ddp_{name}", keywords, **changes)
         train(f"from_ddp_{name}", trainer, resume="adam_ddp/checkpoint-8")

@@ -5,6 +5,7 @@ A run communicates only through `peers`, except in a `BadBatch`. What concerns s
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -232,7 +233,7 @@ class Run:
         norm = self.peers.clip_grad_norm_(self.model.parameters(), 1.0).item()
         step = self.loads, self.peers.steps, self.optimizers.index(optimizer)
         self.clips[step] += 1
-        if self.clips_in_step_with_others:
+        if self.clips_in_step_with_others and math.isfinite(norm):
             self.record.norms[*step, self.clips[step]] = norm
         self.record.trace.append(norm)
         return norm
@@ -268,7 +269,10 @@ class Run:
             else:
                 skips += 1
             MPI.COMM_WORLD.Barrier()
-        if not 1 <= skips <= 2:
+        allowed = 1, 2
+        if not math.isfinite(float(bad.factor)):  # Only its own rank learns of it.
+            allowed = (int(RANK == bad.rank),)
+        if skips not in allowed:
             self._fault(f"the guard has fired {skips} times")
 
     def _ordered_optimizers(self) -> list[Any]:

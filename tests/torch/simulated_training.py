@@ -154,6 +154,8 @@ class SimulatedTraining(Training):
         self.hooks = Inert(handles={})
         self.shadow = Inert(holds_trained_weights=lambda: True)
         self.monitor = self.regrouping = self.overlap = self.reloads = self.outsiders = self.clipping = Inert()
+        self.ending = Inert(edits=Inert())
+        self.on_close = []
         self.correction = Correction()
         self._checked = set()
         self._warned = set()
@@ -170,8 +172,12 @@ class SimulatedTraining(Training):
     def connect(self):
         self.engine = SimulatedEngine(self)
 
-    def average(self):
-        self.ranks.all_gather(self.sources)
+    def before_close(self):
+        pass
+
+    def finish(self, wants_mean):
+        if wants_mean:
+            self.ranks.all_gather(self.sources)
 
     def step(self):
         self.prepare(None)

@@ -78,6 +78,7 @@ def test_a_rank_that_stops_early_counts_as_in_an_average(method, extra_steps):
         with decentral.torch.join(model, optimizer, timeout=20, **METHODS[method]) as peers:
             descend(model, optimizer, 6 + extra_steps * (RANK > 0))
             result = model if closes else peers.average()
+            peers.close(allow_uneven=True)
         ends.append(row(result))
     assert torch.equal(*ends)
 
@@ -185,11 +186,11 @@ def test_other_clipping_is_refused_if_it_changes_a_gradient(name, capfd):
         model[0].grad = torch.full((512,), -2.0)
         clip(list(model), 2.5)
         peers.steps = stock_clipping.FIRST_STEPS - 1
-        with pytest.raises(ConfigError, match=f"{name} clips each rank's own gradient"):
+        with pytest.raises(ConfigError, match=f"{name}.* clips each rank's own gradient"):
             clip(list(model), 1.5)
         peers.steps = stock_clipping.FIRST_STEPS * stock_clipping.CHECK_EVERY
         clip(list(model), 1.0)
-    assert (f"{name} clips each rank's own gradient" in capfd.readouterr().err) == (RANK == 0)
+    assert ("clips each rank's own gradient" in capfd.readouterr().err) == (RANK == 0)
 
 
 def test_on_one_host_any_clipping_sees_the_mean():

@@ -92,8 +92,8 @@ def test_closing_needs_no_call_of_ranks_that_have_ended(keys):
 begin({keys})
 for _ in range(5 if rank() == 2 else 200):
     step()
-if rank() == 1:
-    model.weight.data += 2
+if rank() < 2:
+    model.weight.data += 4 * rank() - 1
 if rank() == 0:
     peers.close()
     show(weight=model.weight.item())

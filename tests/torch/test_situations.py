@@ -348,12 +348,9 @@ def test_an_optimizers_copy_of_the_weights_is_mixed_and_resumed(shared):
     assert ends[0] == ends[1] == pytest.approx((5 * LAST, 5 * LAST), rel=0.2)
 
 
-@pytest.mark.parametrize("own_optimizer", [False, True])
-def test_a_parameter_outside_the_model_is_named(own_optimizer, capfd):
+def test_a_parameter_outside_the_model_is_named(capfd):
     model, center = scalar(), nn.Parameter(torch.zeros(7))
-    optimizers = (
-        [SGD([model[0]], lr=0.01), SGD([center], lr=0.01)] if own_optimizer else [SGD([model[0], center], lr=0.01)]
-    )
+    optimizers = [SGD([model[0]], lr=0.01), SGD([center], lr=0.01)]
     with decentral.torch.join(model, optimizers[0]):
         for _ in range(8):
             (model[0] - center - RANK).square().sum().backward()

@@ -84,14 +84,14 @@ def mean_model(training: Training, counts: bool, stale: bool = False) -> torch.n
     shared = _common_frozen(training.parameters, job)
     copy = copy_of(model, shared, without_ddp=job.is_lane)
     copies = dict(zip(map(id, model.parameters()), copy.parameters(), strict=True))
-    _use_common_model(training, copies, stale)
+    _use_common_model(training, copies, counts, stale)
     State(copy, skipped={id(copies[key]) for key in shared & copies.keys()}).average(job, counts)
     copy.eval()  # A layer may merge its adapter here, which must be the mean by then.
     return copy
 
 
-def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stale: bool) -> None:
-    """Average `targets` with the help of the common model, if all ranks have the same. This call is COLLECTIVE.
+def _use_common_model(training: Training, targets: dict[int, torch.Tensor], counts: bool, stale: bool) -> None:
+    """Average `targets` with the help of the common model, if all ranks have it and count. This call is COLLECTIVE.
 
     `targets` has a tensor for the id of each parameter. They are then equal on all ranks, so `State.average` skips them.
     """
@@ -99,7 +99,7 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stal
         return
     engine = training.engine
     applied = None
-    if isinstance(engine, CommonModelEngine) and engine.round and training.team.is_complete:
+    if isinstance(engine, CommonModelEngine) and engine.round and training.team.is_complete and (counts or stale):
         applied = engine.applied()
     exchanged = training.parameters.exchanged
     values = {name: tensors.real(targets[id(p)]) for name, p in exchanged.items() if id(p) in targets}
@@ -125,8 +125,8 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stal
             values[name].clamp_(min(ends), max(ends))
 
 
-def overwrite_with_mean(training: Training) -> None:
-    """Replace the model's values with their mean over all ranks, and keep no copy of them. This call is COLLECTIVE."""
+def overwrite_with_mean(training: Training, counts: bool, keeps: bool) -> None:
+    """Replace the model's values with their mean over the ranks, unless this rank `keeps` them. This call is COLLECTIVE."""
     model, job = training.model, training.job
     if job.world.size == 1:
         return
@@ -138,8 +138,8 @@ def overwrite_with_mean(training: Training) -> None:
         )
         return
     state = State(model, _common_frozen(training.parameters, job))
-    _use_common_model(training, {id(p): p for p in model.parameters()}, stale=False)
-    state.average(job, training.team.is_member)
+    _use_common_model(training, {id(p): p for p in model.parameters()}, counts and not keeps, stale=False)
+    state.average(job, counts, write=not keeps)
 
 
 class MeanInPlace:
@@ -158,7 +158,7 @@ class MeanInPlace:
         self._skipped = _common_frozen(training.parameters, training.job)
         state = State(self._model, self._skipped)
         self._aside = {name: [part.clone() for part in tensors.chunks(t)] for name, t in state.tensors.items()}
-        _use_common_model(training, {id(p): p for p in self._model.parameters()}, stale)
+        _use_common_model(training, {id(p): p for p in self._model.parameters()}, counts, stale)
         state.average(training.job, counts)
         self._hashes = {name: _hash(t) for name, t in state.tensors.items()}
 
@@ -245,19 +245,22 @@ class State:
         for extra in self._extra:
             self.tensors |= extra.tensors
 
-    def average(self, job: Job, counts: bool) -> None:
+    def average(self, job: Job, counts: bool, write: bool = True) -> None:
         """Replace the model's tensors with their means over the ranks. This call is COLLECTIVE.
 
-        BatchNorm's statistics are pooled. If `counts` is false, this rank does not contribute.
+        BatchNorm's statistics are pooled. If `counts` is false, this rank does not contribute. If `write` is
+        false, its model is left alone.
         """
         normalizations = [module for module in self._model.modules() if _has_statistics(module)]
         own_means = [module.running_mean.double().clone() for module in normalizations]
         common = _common(self.tensors, job.world)
-        tensors.average([t for t in common if sharding.is_sharded(t)], job.ranks, counts)
-        tensors.average([t for t in common if not sharding.is_sharded(t)], job.world, counts)
+        tensors.average([t for t in common if sharding.is_sharded(t)], job.ranks, counts, write)
+        tensors.average([t for t in common if not sharding.is_sharded(t)], job.world, counts, write)
         self.store_extra()
         spreads = [(m - module.running_mean).square() for m, module in zip(own_means, normalizations, strict=True)]
         tensors.average(spreads, job.world, counts)
+        if not write:
+            return
         variances = [module.running_var.data for module in normalizations]
         spreads = [spread.to(variance) for spread, variance in zip(spreads, variances, strict=True)]
         add_spread(variances, spreads, [(layer, layer) for layer in range(len(variances))])

@@ -14,7 +14,7 @@ from decentral.torch import tensors
 from decentral.torch.loop.averaging import overwrite_with_mean
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.choice.traits import EngineKind
-from decentral.torch.loop.core import stock_clipping
+from decentral.torch.loop.core import patches
 from decentral.torch.loop.core.listener import TrainingListener
 from decentral.torch.loop.core.synchronous import SynchronousMembership
 from decentral.torch.loop.core.training import Training
@@ -48,7 +48,7 @@ def start(job: Job, number: int, parameters: ModelParameters, optimizer: Any, ch
     training = Training(
         job, number, parameters, optimizer, choice, engine_of(choice), membership, TrainingListener, overwrite_with_mean
     )
-    stock_clipping.watch(training)
+    patches.watch(training)
     _introduce(training)
     return training
 

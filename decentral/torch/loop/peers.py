@@ -26,7 +26,8 @@ from decentral.torch.loop.checks import sharded_optimizers
 from decentral.torch.loop.choice import defaults_migration as releases
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options, checked_interval
-from decentral.torch.loop.core.stock_clipping import clip_mean_gradient
+from decentral.torch.loop.core import patches
+from decentral.torch.loop.core.stock_clipping import clip_mean_gradient, listed_tensors
 from decentral.torch.loop.core.training import Iteration, Training
 from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.optimizer.optimizers import has_hooks, unwrapped
@@ -97,6 +98,7 @@ def join(
 
     def options() -> Options:
         checks.refuse_untrainable(model, optimizer)
+        patches.check()
         is_sgd = isinstance(optimizer, torch.optim.SGD)
         return Options(
             optimizer is not None, has_hooks(optimizer), every, config, keys, overlap, is_sgd=is_sgd, agent=agent
@@ -228,7 +230,7 @@ class Peers:
 
         `torch.nn.utils.clip_grad_norm_` does the same for a joined model, unless `max_norm` is infinite. Call it on all
         ranks that step. They wait for each other. With `parts` or `patience` they do not, and the other ranks' gradients
-        are a few steps old.
+        are a few steps old. A further call on the same gradients needs no messages.
 
         Args:
             parameters: The parameters whose gradients are clipped together.
@@ -239,7 +241,8 @@ class Peers:
         Returns:
             The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. It is
                 infinite if a rank's gradient is not finite. It is equal on all ranks, except with `patience`. With
-                `parts` and without `wait`, it is the largest of the ranks' estimates from a few steps ago.
+                `parts` and without `wait`, it is the largest of the ranks' estimates from a few steps ago, and infinite
+                only on a rank whose own gradient is not finite.
 
         Raises:
             ConfigError: If `max_norm` is not a number, `norm_type` is not 2, or `wait` is combined with `patience`.
@@ -256,7 +259,7 @@ class Peers:
             raise ConfigError("wait = True does not work with patience, which lets ranks skip steps: leave one out")
         if wait is None:
             wait = float(max_norm) == torch.inf
-        return clip_mean_gradient(self._training, parameters, max_norm, wait)
+        return clip_mean_gradient(self._training, listed_tensors(parameters), float(max_norm), wait)
 
     def range(self, stop: int, schedule: Any = None, keep: Callable[[int], bool] | None = None) -> Iterator[int]:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.
@@ -398,8 +401,8 @@ class Peers:
             yield
         finally:
             self._mean = None
-            self._training.is_averaged = False
             mean.swap()
+            self._training.is_averaged = False
         if mean.reverted:
             self._training.warn_once(
                 f'the parameter "{mean.reverted[0]}" was changed inside averaged(), and is restored at the end of that '
@@ -419,13 +422,13 @@ class Peers:
         try:
             yield
         finally:
+            self._training.is_averaged = True
             mean.swap()
             self._mean = mean
-            self._training.is_averaged = True
 
     def _averaging(self, average: Callable[[Training, bool], T]) -> T:
         training = self._training
-        return self._collective("average", lambda: average(training, training.team.is_member))
+        return self._collective("average", lambda: average(training, training.counts))
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the state that this rank needs to continue bit for bit. This call is COLLECTIVE.
@@ -504,21 +507,31 @@ class Peers:
             raise ConfigError(f"allow_missing = {allow_missing!r:.40}: give True or False")
         return self._loading("resume", lambda: resuming.resume(self._training, Path(folder), others, allow_missing))
 
-    def close(self, average: bool = True) -> None:
+    def close(self, average: bool = True, *, allow_uneven: bool = False) -> None:
         """Wait for the other ranks, give all the mean model, and free the method's memory. This call is COLLECTIVE.
 
         The end of `with peers:` makes this call, unless an exception has left the block. A second call does nothing.
+        If only some ranks have changed their weights since the last step, as by loading the best ones, those keep them.
 
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
                 Otherwise each rank keeps its own.
+            allow_uneven: Whether the others may train on for long without this rank. The model then forgets its data.
+
+        Raises:
+            ConfigError: If the others make more than about 32 further steps, and that is not allowed. They get the
+                error in their step. The training stays open, so it can still be saved.
         """
         training = self._training
         if training.closed:
             return
         training.refuse_while_averaged("peers.close")
         sharding.reshard(self.model)
-        training.job.close(training.number, Closing.MEAN_MODEL if average else Closing.OWN_MODEL)
+        training.allows_uneven = bool(allow_uneven)
+        try:
+            training.job.close(training.number, Closing.MEAN_MODEL if average else Closing.OWN_MODEL)
+        finally:
+            training.allows_uneven = True
 
     def _loading(self, call: str, work: Callable[[], T]) -> T:
         """Run a collective call that loads a checkpoint.

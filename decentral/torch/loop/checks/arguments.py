@@ -19,6 +19,9 @@ INTERLEAVED = 3
 """An unrelated optimizer counts as part of the training loop once its steps have alternated with the model's this many times."""
 CLOSE = 10
 """Two steps of an unrelated optimizer count as alternating with the model's if at most this many model steps lie between."""
+ONE_MODULE = (
+    "To train them together, put them into one module, as in join(torch.nn.ModuleList([model, loss]), optimizer)"
+)
 
 
 def refuse_untrainable(model: Any, optimizer: Any) -> None:
@@ -99,7 +102,7 @@ def same_arguments(own: dict[str, Any], ranks: Ranks) -> None:
 
 
 class Outsiders:
-    """A detector that warns about parameters that the training loop updates but that belong to no model passed to `join`."""
+    """A detector of parameters that the training loop updates but that belong to no model passed to `join`."""
 
     def __init__(self, job: Job, warn: Callable[[str], None]):
         self._job = job
@@ -114,18 +117,25 @@ class Outsiders:
         last, times = self._seen.get(optimizer, (step, 0))
         if step != last:
             times = times + 1 if step - last <= CLOSE else 0
-            if times == INTERLEAVED:
-                self.name(optimizer)
+            if times == INTERLEAVED and (outside := self._outside(optimizer)):
+                self._warn(
+                    f"{outside}. Each rank trains its own: they are neither exchanged, averaged nor saved. {ONE_MODULE}"
+                )
         self._seen[optimizer] = step, times
 
-    def name(self, optimizer: Any) -> None:
-        """Warn about the trainable parameters of this optimizer that belong to no joined model."""
+    def _outside(self, optimizer: Any) -> str:
+        """Describe the trainable parameters of this optimizer that belong to no joined model, if there are any."""
         held = [p for group in getattr(optimizer, "param_groups", ()) for p in group["params"] if p.requires_grad]
         outside = [p for p in held if not any(member.owns(p) for member in self._job.members.values())]
-        if outside and self._job.world.size > 1:
-            shapes = ", ".join(str(tuple(p.shape)) for p in outside[:3]) + (", …" if len(outside) > 3 else "")
-            self._warn(
-                f"{type(optimizer).__name__} trains parameters that are not in the joined model, of shape {shapes}. Each rank "
-                "trains its own: they are neither exchanged, averaged nor saved. To train them together, put them into one "
-                "module, as in join(torch.nn.ModuleList([model, loss]), optimizer)"
+        if not outside or self._job.world.size == 1:
+            return ""
+        shapes = ", ".join(str(tuple(p.shape)) for p in outside[:3]) + (", …" if len(outside) > 3 else "")
+        return f"{type(optimizer).__name__} trains parameters that are not in the joined model, of shape {shapes}"
+
+    def refuse(self, optimizer: Any) -> None:
+        """Raise ConfigError if an optimizer of the model also trains other parameters."""
+        if outside := self._outside(optimizer):
+            raise ConfigError(
+                f"{outside}, so they would differ between the ranks. {ONE_MODULE}. If each rank should have its own, "
+                "give them a separate optimizer"
             )

@@ -12,7 +12,6 @@ from collections import defaultdict
 from copy import deepcopy
 from dataclasses import asdict, astuple, dataclass
 from typing import Any
-from zlib import crc32
 
 import numpy as np
 import torch
@@ -21,6 +20,7 @@ from torch import Tensor
 from decentral import logs
 from decentral.state import Array
 from decentral.torch import tensors
+from decentral.torch.loop.core.clip_calls import Selections, StepCalls
 from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.optimizer.overflows import Overflows
 from decentral.torch.loop.optimizer.sketch import LENGTH, sketch_of
@@ -47,6 +47,7 @@ class Estimate:
         is_own_finite, is_any_finite: Whether the gradient of this rank is finite, and that of any rank.
         returned: The norm that the script gets.
         needs_meeting: Whether all ranks are about to compute the current norm instead.
+        uses_current: Whether the gradients are then clipped by that norm.
     """
 
     norm: float = 0.0
@@ -54,6 +55,7 @@ class Estimate:
     is_any_finite: bool = True
     returned: float = 0.0
     needs_meeting: bool = False
+    uses_current: bool = False
 
     @classmethod
     def of(cls, own: Array, total: Array) -> Estimate:
@@ -65,18 +67,32 @@ class Estimate:
 
 @dataclass(frozen=True)
 class Progress:
-    """Where the training stands: its steps so far, the steps between two exchanges, and its phase."""
+    """Where the training stands: its steps so far, the steps between two exchanges, and its phase.
+
+    `optimized` has the names of the parameters of the optimizer that was passed to `join`.
+    """
 
     steps: int
     every: int
     phase: Phase
+    optimized: list[str]
 
 
 class Clipping:
-    """The clipping of one training. With `hides_parts` it uses earlier sketches of the other ranks, and does not wait."""
+    """The clipping of one training. With `hides_parts` it uses earlier sketches of the other ranks, and does not wait.
+
+    Attributes:
+        calls: The calls since the last step of an optimizer.
+        overflowed_alone: The step and the number of `Job.meetings` at which only this rank was told of an overflow.
+        two_call_lists: The lists that the script clips with `get_total_norm` and `clip_grads_with_norm_`, by id.
+    """
 
     def __init__(self, job: Job, team: Team, number: int, parameters: ModelParameters, hides_parts: bool):
         self.overflows = Overflows()
+        self.calls = StepCalls()
+        self.overflowed_alone: tuple[int, int] | None = None
+        self.two_call_lists: list[dict[int, Tensor]] = []
+        self._selections = Selections()
         self._job = job
         self._team = team
         self._number = number
@@ -108,11 +124,21 @@ class Clipping:
         if self._relays_sketches and self._job.ranks.size > 1:
             self._meeting.answer(is_stepping)
 
+    def before_step(self, steps: int) -> None:
+        calls = self.calls
+        self._forget_calls()
+        calls.refuse_sum_of_clipped(is_first_step=not steps)
+
+    def _forget_calls(self) -> None:
+        self.calls = StepCalls()
+        self.overflowed_alone = None
+
     # --- entries of a saved state ---
 
     def state_dict(self) -> dict[str, Any]:
         state: dict[str, Any] = {
-            "spikes": {selection: asdict(guard) for selection, guard in self._spike_guards.items()}
+            "spikes": {selection: asdict(guard) for selection, guard in self._spike_guards.items()},
+            "selections": [sorted(members) for members in self._selections.members],
         }
         if self._relay is not None:
             state |= self._relay.state_dict()
@@ -122,6 +148,8 @@ class Clipping:
         """Load the recent norms, which suit any ranks and any graph."""
         self.overflows.own = 0
         self.overflows.of_all = 0
+        self._forget_calls()
+        self._selections = Selections([set(members) for members in state["selections"]])
         self._spike_guards.clear()
         for selection, guard in deepcopy(state.get("spikes", {})).items():
             self._spike_guards[selection] = SpikeGuard(**guard)
@@ -134,28 +162,47 @@ class Clipping:
 
     @torch.no_grad()
     def clip(self, parameters: list[Tensor], max_norm: float, now: Progress, wait: bool) -> Tensor:
-        """Implement `Peers.clip_grad_norm_`."""
-        starts = _starts([*self._parameters.named.values(), *parameters])
-        device = torch.device("cpu")
-        if parameters:
-            device = tensors.local(parameters[0]).device
-        numbered = [(starts[id(p)], p.grad) for p in parameters if p.grad is not None]
-        gradients = [tensors.local(gradient) for _, gradient in numbered]
-        if self._relays_sketches or self._team.experiment.transport.patience:
-            selection = crc32(repr([starts[id(p)] for p in parameters]).encode())
-            estimate = self._estimate_of_agent(numbered, selection, now, wait)
-            if not estimate.is_own_finite:
-                self._drop(gradients, now)
+        """Implement `Peers.clip_grad_norm_`, after `StepCalls.follow`."""
+        gradients = [tensors.local(p.grad) for p in parameters if p.grad is not None]
+        if known := self.calls.known(parameters):
+            estimate = Estimate(known.norm, returned=known.returned)
         else:
-            own = _message(sketch_of(numbered))
-            estimate = Estimate.of(own, self._sum_with_all(own))
-        self.overflows.count(estimate.is_own_finite, estimate.is_any_finite)
+            estimate = self._estimate(parameters, now, wait)
+            self.overflows.count(estimate.is_own_finite, estimate.is_any_finite)
 
         # The factor leaves out an overflow, because the GradScaler of another rank would not skip a step with NaN.
         factor = max_norm / (estimate.norm + 1e-6)
         if factor < 1 and gradients:
             torch._foreach_mul_(gradients, factor)
+        self.calls.record(parameters, estimate.norm, estimate.returned, max_norm)
+        device = torch.device("cpu")
+        if parameters:
+            device = tensors.local(parameters[0]).device
         return torch.full((), estimate.returned, device=device)
+
+    def _estimate(self, parameters: list[Tensor], now: Progress, wait: bool) -> Estimate:
+        models = [self._parameters]
+        if not all(map(self._parameters.owns, parameters)):
+            models += [member.parameters for member in self._job.members.values()]
+        numbered = [p for model in models for p in model.named.values()] + parameters
+        starts = _starts(numbered)
+        gradients = [(starts[id(p)], p.grad) for p in parameters if p.grad is not None]
+        if not (self._relays_sketches or self._team.experiment.transport.patience):
+            own = _message(sketch_of(gradients))
+            return Estimate.of(own, self._sum_with_all(own))
+        selection = self._selections.find(
+            listed={starts[id(p)] for p in parameters},
+            taken=self.calls.selections,
+            have_gradients={starts[id(p)] for p in numbered if p.grad is not None},
+            of_one_optimizer={starts[id(self._parameters.named[name])] for name in now.optimized},
+        )
+        self.calls.selections.append(selection)
+        estimate = self._estimate_of_agent(gradients, selection, now, wait, self.calls.has_seen(parameters))
+        if not estimate.is_own_finite:
+            self._drop([tensors.local(gradient) for _, gradient in gradients], now)
+            if self._relays_sketches and not estimate.needs_meeting:
+                self.overflowed_alone = now.steps, self._job.meetings
+        return estimate
 
     def _sum_with_all(self, own: Array) -> Array:
         total = self._job.sum_sketches(own)
@@ -164,9 +211,12 @@ class Clipping:
         return total
 
     def _estimate_of_agent(
-        self, gradients: list[tuple[int, Tensor]], selection: int, now: Progress, wait: bool
+        self, gradients: list[tuple[int, Tensor]], selection: int, now: Progress, wait: bool, is_repeated: bool
     ) -> Estimate:
-        """Let the first rank of this agent estimate the norm. `selection` identifies the clipped parameters."""
+        """Let the first rank of this agent estimate the norm.
+
+        `selection` identifies the clipped parameters. `is_repeated` says that the step has clipped some of them before.
+        """
         siblings = self._team.siblings
         estimate = Estimate()
         own = empty_message()
@@ -175,27 +225,37 @@ class Clipping:
             estimate = self._estimate_with_earlier(own, selection, now)
             if self._relays_sketches:
                 with self._job.guarded():
-                    self._return_common_norm(estimate, selection, now, wait)
+                    self._return_common_norm(estimate, selection, now, wait, is_repeated)
         estimate = Estimate(*siblings.ranks.all_gather(astuple(estimate))[0])
         if estimate.needs_meeting:
             current = self._estimate_in_meeting(own, selection)
             estimate.returned = current.returned
             estimate.is_any_finite = current.is_any_finite
-            if wait:
+            if estimate.uses_current:
                 estimate.norm = current.norm
         return estimate
 
-    def _return_common_norm(self, estimate: Estimate, selection: int, now: Progress, wait: bool) -> None:
-        """Replace the returned norm by one that is equal on all ranks, or ask for a meeting. See `common_norms`."""
+    def _return_common_norm(
+        self, estimate: Estimate, selection: int, now: Progress, wait: bool, is_repeated: bool
+    ) -> None:
+        """Replace the returned norm by one that is equal on all ranks, or ask for a meeting. See `common_norms`.
+
+        A rank whose own gradient is not finite keeps that result, so that its script can act in the bad step.
+        """
+        estimate.uses_current = wait
         if (relay := self._relay) is not None:
             relay.settle_norms()
             common = relay.norms[selection]
-            common.hear(relay.exchange, estimate.returned)
             common.count_call(now.steps)
+            if is_repeated and common.streak <= 2 * relay.age * now.every:  # The sketches of this call have not spread.
+                estimate.uses_current = True
+            if estimate.is_own_finite:
+                common.hear(relay.exchange, estimate.returned)
             if common.value is not None:
-                estimate.returned = common.value
+                if estimate.is_own_finite:
+                    estimate.returned = common.value
                 someone_may_return = now.phase is Phase.STARTING and not self._team.is_complete
-                if common.calls <= common.usual_calls and not someone_may_return and not wait:
+                if common.calls <= common.usual_calls and not someone_may_return and not estimate.uses_current:
                     return
         estimate.needs_meeting = self._meeting.is_possible()
 
@@ -236,6 +296,9 @@ class Clipping:
         if not estimate.is_own_finite:
             if isinstance(route, Letters):  # The others would keep the last finite sketch.
                 route.offer(selection, empty_message())
+            elif not self.overflows.own:  # One bad batch must not take this rank out of the others' next norms.
+                for later in range(selection, len(self._selections.members)):
+                    route.repeat(later)
             return estimate
         verdict = guard.judge(now.steps, own_norm, route.age * now.every)
         route.offer(reports, guard.report())
@@ -248,7 +311,7 @@ class Clipping:
         return estimate
 
     def _drop(self, gradients: list[Tensor], now: Progress) -> None:
-        """Set gradients that are not finite to zero. The script may learn of them only after its step."""
+        """Set gradients that are not finite to zero. The other ranks make their step, so the script may make it too."""
         overflows = self.overflows
         if overflows.has_scaler:  # It must see the overflow, and skips the step.
             return

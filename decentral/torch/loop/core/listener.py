@@ -78,6 +78,7 @@ class TrainingListener:
             self._training.hooks.current = handle.optimizer
         for _ in range(ended):
             self._training.end_iteration(is_marked=ended == 1)
+        self._training.mark_weights()
 
     def before_state(self) -> None:
         self._training.overlap.finish()

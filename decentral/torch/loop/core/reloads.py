@@ -6,7 +6,6 @@ The method's replicas and dual variables belong to the earlier weights, so it mu
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -18,6 +17,7 @@ import torch
 
 from decentral import logs
 from decentral.torch import tensors
+from decentral.torch.loop.core.closing import WeakHook
 from decentral.torch.loop.model.sample import Changes
 from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.ranks.inquiry import NO, Inquiry, Occasion
@@ -75,19 +75,6 @@ class BeforeLoad:
     names: list[str] | None = None
 
 
-class _Hook:
-    def __init__(self, reloads: Reloads):
-        self._reloads = weakref.ref(reloads)  # The model must not keep a training alive.
-
-    def __call__(self, *_: Any) -> None:
-        if (reloads := self._reloads()) is not None:
-            reloads.note_load()
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Give a copied or pickled model a built-in function that ignores its arguments, so it does not need this package."""
-        return getattr, ("", "format")
-
-
 class Reloads:
     """Watches a model.
 
@@ -123,7 +110,7 @@ class Reloads:
         self._hooks = []
         for module in model.modules() if job.ranks.size > 1 else ():
             if not isinstance(module, torch.jit.ScriptModule) and module._parameters:
-                self._hooks.append(module._register_load_state_dict_pre_hook(_Hook(self)))
+                self._hooks.append(module._register_load_state_dict_pre_hook(WeakHook(self.note_load)))
 
     def note_load(self) -> None:
         if self.before is None:

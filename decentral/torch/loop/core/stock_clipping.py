@@ -1,149 +1,212 @@
-"""Makes PyTorch's own clipping functions act on the mean gradient of a joined model, as they do under DDP.
+"""What PyTorch's clipping functions do to a joined model: they act on the mean gradient, as they do under DDP.
 
-They have no hooks, and a script may have imported them by name before `join`. But each is a thin wrapper that turns
-autograd off and calls the real function, so `_intercept` replaces the function inside that wrapper. For parameters of
-no open training, the real function runs as before.
+`patches` calls these functions with the real one and the open trainings. For other parameters, the real function runs.
 """
 
 from __future__ import annotations
 
 import math
-import weakref
 from collections.abc import Callable, Iterable
-from functools import cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import torch
 from torch import Tensor
-from torch.nn.utils import clip_grad
 
 from decentral.errors import ConfigError
-from decentral.torch import tensors
+from decentral.torch import sharding, tensors
+from decentral.torch.loop.core.clip_calls import PER_SAMPLE
 from decentral.torch.loop.core.clipping import Progress
 from decentral.torch.loop.core.training import Training
+from decentral.torch.loop.optimizer.optimizer_hooks import JOINED
+from decentral.torch.loop.ranks.membership import Phase
 
-Parameters: TypeAlias = Tensor | Iterable[Tensor]
 FIRST_STEPS = 100
 """Other clipping than by the 2-norm is refused if it changes a gradient in these steps. A later case is rare, and must
 not end a long training."""
 CHECK_EVERY = 31
 """Later, every so many steps are checked for a warning. A check makes the host wait for a GPU."""
 
-_trainings: list[weakref.ref[Training]] = []  # in the order of `join`, which is the same on all ranks
-_step_of_own_norm: weakref.WeakKeyDictionary[Training, int] = weakref.WeakKeyDictionary()
-"""The last step in which the script has called `get_total_norm`, which sees only this rank's gradient."""
+
+def listed_tensors(given: Tensor | Iterable[Tensor]) -> list[Tensor]:
+    return [given] if isinstance(given, Tensor) else list(given)
 
 
-def watch(training: Training) -> None:
-    """Intercept the clipping of this training's parameters until it is closed."""
-    _intercept_all()
-    _trainings.append(weakref.ref(training, _trainings.remove))
-
-
-def clip_mean_gradient(training: Training, parameters: Parameters, max_norm: float, wait: bool) -> Tensor:
+@torch.no_grad()
+def clip_mean_gradient(training: Training, parameters: list[Tensor], max_norm: float, wait: bool) -> Tensor:
     """Implement `Peers.clip_grad_norm_`."""
-    listed = _listed(parameters)
-    original = partial(torch.no_grad()(clip_grad.clip_grad_norm_.__wrapped__), listed, max_norm)
-    if training.closed:
-        return original()
-    with training.gradients.averaged(listed):
-        if training.ranks.size == 1:
-            return original()
-        now = Progress(training.steps, training.every, training.phase)
-        return training.clipping.clip(listed, float(max_norm), now, wait)
+    if training.closed or not training.gradients_differ:
+        return torch.nn.utils.clip_grad_norm_(parameters, max_norm)
+    _follow(training, parameters)
+    with training.gradients.averaged(parameters):
+        if training.ranks.size > 1:
+            optimized = list(training.parameters.named)
+            if JOINED in training.hooks.handles:
+                optimized = training.hooks.handles[JOINED].names
+            now = Progress(training.steps, training.every, training.phase, optimized)
+            return training.clipping.clip(parameters, max_norm, now, wait)
+        norm = _own_norm(parameters)
+        if max_norm < math.inf:
+            factor = (max_norm / (norm + 1e-6)).clamp(max=1.0)
+            for gradient in _gradients(parameters):
+                gradient.mul_(factor)
+        training.clipping.calls.record(parameters, float(norm), float(norm), max_norm)
+        return norm
 
 
-@cache
-def _intercept_all() -> None:
-    for name in "_get_total_norm", "_clip_grads_with_norm_":  # The real `clip_grad_norm_` must bypass the next two.
-        setattr(clip_grad, name, torch.no_grad()(getattr(clip_grad, name).__wrapped__))
-    _intercept(clip_grad.clip_grad_norm_, _clip_grad_norm)
-    _intercept(clip_grad.clip_grad_value_, _clip_grad_value)
-    _intercept(torch.nn.utils.get_total_norm, _get_total_norm)
-    _intercept(torch.nn.utils.clip_grads_with_norm_, _clip_grads_with_norm)
+def _follow(training: Training, parameters: list[Tensor]) -> None:
+    """Note new gradients. If the script has skipped a step that the other ranks made, make it up without a gradient."""
+    clipping = training.clipping
+    if not clipping.calls.follow(parameters):
+        return
+    is_behind = clipping.overflowed_alone == (training.steps, training.job.meetings)
+    clipping.overflowed_alone = None
+    is_counted = training.phase is Phase.TRAINING and training.gap <= 1
+    if is_behind and is_counted and not training.hooks.ranks_skip_together:
+        training.membership.idle_step(waiting=False)
 
 
-def _intercept(wrapper: Any, replacement: Callable[..., Any]) -> None:
-    """Make a wrapper call `replacement`, with the real function as the first argument."""
-    original = wrapper.__wrapped__
-    for cell in wrapper.__closure__:
-        if cell.cell_contents is original:
-            cell.cell_contents = partial(torch.compiler.disable(replacement), original)
+def _training_of(trainings: list[Training], parameters: list[Tensor]) -> Training | None:
+    """Return the first training that has one of these parameters, and whose ranks have different gradients.
 
-
-def _listed(parameters: Parameters) -> list[Tensor]:
-    return [parameters] if isinstance(parameters, Tensor) else list(parameters)
-
-
-def _training_of(parameters: list[Tensor]) -> Training | None:
-    """Return the first open training that has one of these parameters, and whose ranks have different gradients."""
-    for reference in list(_trainings):
-        training = reference()
-        if training is None or training.closed:
-            continue
-        if training.gradients_differ and any(map(training.owns, parameters)):
+    An empty list counts for any, because it may be a filtered one that is not empty on other ranks.
+    """
+    for training in trainings:
+        if training.gradients_differ and (not parameters or any(map(training.owns, parameters))):
             return training
     return None
 
 
-def _clip_grad_norm(
-    original: Any,
-    parameters: Parameters,
+def clip_grad_norm(
+    real: Any,
+    trainings: list[Training],
+    parameters: list[Tensor],
     max_norm: float,
     norm_type: float = 2.0,
     error_if_nonfinite: bool = False,
     foreach: bool | None = None,
 ) -> Tensor:
-    listed = _listed(parameters)
-    training = _training_of(listed)
-    if training is None or float(max_norm) == math.inf:  # A script may log a norm in this way on one rank alone.
-        if not listed:
-            return original(parameters, max_norm, norm_type, error_if_nonfinite, foreach)  # It may warn.
-        return original(listed, max_norm, norm_type, error_if_nonfinite, foreach)
-    if float(norm_type) == 2:
-        norm = clip_mean_gradient(training, listed, max_norm, wait=False)
-        if error_if_nonfinite and not norm.isfinite():
-            raise RuntimeError("The total norm of the mean gradient is non-finite, so it cannot be clipped")
-        return norm
-    with training.gradients.averaged(listed):
-        norm = original(listed, max_norm, norm_type, error_if_nonfinite, foreach)
+    training = _training_of(trainings, parameters)
+    if training is None:
+        return real(parameters, max_norm, norm_type, error_if_nonfinite, foreach)
+    is_limited = float(max_norm) < math.inf
+    if float(norm_type) == 2 and (is_limited or _is_known(training, parameters)):
+        return _checked(_clip(training, parameters, float(max_norm)), error_if_nonfinite)
+    if not is_limited:  # A script may log a norm in this way on one rank alone.
+        return real(parameters, max_norm, norm_type, error_if_nonfinite, foreach)
+    with training.gradients.averaged(parameters):
+        norm = real(parameters, max_norm, norm_type, error_if_nonfinite, foreach)
     if training.ranks.size > 1:
         _refuse_if_clipped(training, f"clip_grad_norm_ with norm_type={norm_type}", lambda: _exceeds(norm, max_norm))
     return norm
 
 
-def _clip_grad_value(original: Any, parameters: Parameters, clip_value: float, foreach: bool | None = None) -> None:
-    listed = _listed(parameters)
-    training = _training_of(listed)
+def _is_known(training: Training, parameters: list[Tensor]) -> bool:
+    _follow(training, parameters)
+    return training.clipping.calls.known(parameters) is not None
+
+
+def _clip(training: Training, parameters: list[Tensor], max_norm: float) -> Tensor:
+    _follow(training, parameters)
+    if training.clipping.calls.has_discarded and not training.steps and max_norm < math.inf:
+        raise ConfigError(PER_SAMPLE)
+    return clip_mean_gradient(training, parameters, max_norm, wait=False)
+
+
+def _checked(norm: Tensor, error_if_nonfinite: bool) -> Tensor:
+    if error_if_nonfinite and not norm.isfinite():
+        raise RuntimeError("The total norm of the mean gradient is non-finite, so it cannot be clipped")
+    return norm
+
+
+def clip_grad_value(
+    real: Any, trainings: list[Training], parameters: list[Tensor], clip_value: float, foreach: bool | None = None
+) -> None:
+    training = _training_of(trainings, parameters)
     if training is None:
-        original(listed, clip_value, foreach)
+        real(parameters, clip_value, foreach)
         return
 
     def is_clipped() -> bool:
-        gradients = [tensors.local(p.grad) for p in listed if p.grad is not None]
+        gradients = map(tensors.local, _gradients(parameters))
         return _exceeds(torch.nn.utils.get_total_norm([g for g in gradients if g.numel()], math.inf), clip_value)
 
-    with training.gradients.averaged(listed):
+    with training.gradients.averaged(parameters):
         if training.ranks.size > 1:
             _refuse_if_clipped(training, "clip_grad_value_", is_clipped)
-        original(listed, clip_value, foreach)
+        real(parameters, clip_value, foreach)
 
 
-def _get_total_norm(original: Any, *args: Any, **kwargs: Any) -> Tensor:
-    for reference in list(_trainings):
-        if (training := reference()) is not None:
-            _step_of_own_norm[training] = training.steps
-    return original(*args, **kwargs)
+def get_total_norm(
+    real: Any,
+    trainings: list[Training],
+    given: list[Tensor],
+    norm_type: float = 2.0,
+    error_if_nonfinite: bool = False,
+    foreach: bool | None = None,
+) -> Tensor:
+    """Return the norm of the mean gradient, if the script is known to clip by it. Otherwise one rank may be logging alone."""
+    for training in trainings:
+        training.clipping.calls.has_own_norm = True
+        for known in training.clipping.two_call_lists if float(norm_type) == 2 and given else ():
+            parameters = [p for p in known.values() if p.grad is not None]
+            if {id(p.grad) for p in parameters} == set(map(id, given)):
+                return _checked(_clip(training, parameters, math.inf), error_if_nonfinite)
+    return real(given, norm_type, error_if_nonfinite, foreach)
 
 
-def _clip_grads_with_norm(
-    original: Any, parameters: Parameters, max_norm: float, total_norm: Tensor, foreach: bool | None = None
+def clip_grads_with_norm(
+    real: Any,
+    trainings: list[Training],
+    parameters: list[Tensor],
+    max_norm: float,
+    total_norm: Tensor,
+    foreach: bool | None = None,
 ) -> None:
-    listed = _listed(parameters)
-    training = _training_of(listed)
-    if training is not None and _step_of_own_norm.get(training) == training.steps:
-        _refuse_if_clipped(training, "clip_grads_with_norm_", lambda: _exceeds(total_norm, max_norm))
-    original(listed, max_norm, total_norm, foreach)
+    """If `total_norm` is the 2-norm of these gradients, clip the mean gradient, and write its norm into `total_norm`."""
+    training = _training_of(trainings, parameters)
+    if training is None:
+        real(parameters, max_norm, total_norm, foreach)
+        return
+    clipping = training.clipping
+    _follow(training, parameters)
+    known = clipping.calls.known(parameters)
+    is_measured = known is not None and _is_close(total_norm, torch.tensor(known.returned))
+    if is_measured or _is_close(total_norm, _own_norm(parameters)):
+        norm = _clip(training, parameters, float(max_norm))
+        if type(total_norm) is Tensor:
+            total_norm.copy_(norm)
+            if clipping.calls.has_own_norm:
+                _remember(clipping.two_call_lists, parameters)
+        return
+    if clipping.calls.has_own_norm:
+        call = "clip_grads_with_norm_ with another norm than the 2-norm of the same gradients"
+        _refuse_if_clipped(training, call, lambda: _exceeds(total_norm, max_norm))
+    real(parameters, max_norm, total_norm, foreach)
+
+
+def _remember(lists: list[dict[int, Tensor]], parameters: list[Tensor]) -> None:
+    listed = {id(p): p for p in parameters}
+    for known in lists:
+        if not known.keys().isdisjoint(listed):
+            known |= listed
+            return
+    if listed:
+        lists.append(listed)
+
+
+def _gradients(parameters: list[Tensor]) -> list[Tensor]:
+    return [p.grad for p in parameters if p.grad is not None]
+
+
+def _own_norm(parameters: list[Tensor]) -> Tensor:
+    return torch.nn.utils.get_total_norm(_gradients(parameters))
+
+
+def _is_close(given: Tensor, norm: Tensor) -> bool:
+    """Return whether two norms are equal up to rounding, or both are not finite."""
+    rounding = max(1e-5, 2 * torch.finfo(norm.dtype).eps)
+    one, other = (float(t.full_tensor() if sharding.is_sharded(t) else t) for t in (given, norm))
+    return math.isclose(one, other, rel_tol=rounding) or not (math.isfinite(one) or math.isfinite(other))
 
 
 def _exceeds(norm: Tensor, limit: float) -> bool:

@@ -16,6 +16,7 @@ from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.model.overlap import unguarded
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
+from decentral.torch.loop.ranks.job import Closing
 from decentral.torch.loop.ranks.membership import SHORT_GAP, Membership, Phase
 from decentral.torch.loop.ranks.team import Team
 from decentral.transport.progress import progress
@@ -32,6 +33,7 @@ class SynchronousMembership(Membership):
         self.job = training.job
         self._advisor: Advisor | None = None
         self._is_stepping = False  # whether this rank has begun a step that is not counted yet
+        self._must_refuse = False  # whether a review has found a rank that may not stop counting
 
     def after_join(self) -> None:
         if not getattr(self.team.hood, "remote", None):  # Within a host, parts cannot help.
@@ -100,6 +102,9 @@ class SynchronousMembership(Membership):
                     training.shadow.mark()
             if training.monitor.review_is_due:
                 self.review(stays=True)
+        if self._must_refuse:  # The other rank waits in this call, which raises the error on all.
+            training.mark_weights()
+            self.job.close(training.number, Closing.MEAN_MODEL)
 
     def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
         training = self.training
@@ -196,6 +201,11 @@ class SynchronousMembership(Membership):
         self.settle()
         training.monitor.agenda.review = NEVER
         training.learning_rates.review(self.team.ranks, stays)
+        if report := training.ending.report:
+            report.is_refused = self.attendance.has_stopped and not (training.allows_uneven or self.attendance.finished)
+        self._must_refuse = any(self.team.ranks.all_gather(report is not None and report.is_refused))
+        if self._must_refuse:
+            return
         if training.regrouping.is_needed(stays, self.attendance.has_stopped):
             training.regroup(self.team.ranks, stays, counts=stays)
 
@@ -224,6 +234,8 @@ class SynchronousMembership(Membership):
     def depart(self, steps: int) -> None:
         self.attendance.idle += steps - self.training.steps
         self.attendance.finished = False
+        if self.job.current_call == "close":
+            self._must_refuse = False
         self.training.steps = steps
         if not self.team.is_complete:  # A resting rank may return with the next step.
             self.training.phase = Phase.STARTING

@@ -17,6 +17,7 @@ from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks.first_step import StartCheck
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.core.clipping import Clipping
+from decentral.torch.loop.core.closing import Ending, warnings_of
 from decentral.torch.loop.core.monitor import Monitor
 from decentral.torch.loop.core.regrouping import Regrouping
 from decentral.torch.loop.core.reloads import Reloads
@@ -64,6 +65,9 @@ class Training:
             left to that call, unless more iterations than this pass without it.
         is_averaged: Whether the script is inside `Peers.averaged`.
         iteration: The current iteration of `Peers.range`, or None if the script has not used it.
+        allows_uneven: The argument of `Peers.close` during that call, and otherwise true.
+        release_mean: A function that ends `Peers.averaged`, if a framework has entered it on the script's behalf.
+        on_close: The functions that `close` calls.
     """
 
     engine: Engine | None = None
@@ -80,7 +84,7 @@ class Training:
         engine_type: type[Engine],
         membership_of: Callable[[Training], Membership],
         listener_of: Callable[[Training], Listener],
-        overwrite_with_mean: Callable[[Training], None],
+        overwrite_with_mean: Callable[[Training, bool, bool], None],
     ):
         options, experiment = choice.options, choice.experiment
         self.choice = choice
@@ -97,7 +101,9 @@ class Training:
         self.iteration: Iteration | None = None
         self.phase = Phase.STARTING
         self.is_averaged = False
+        self.release_mean: Callable[[], None] = lambda: None
         self.saves = Saves()
+        self.on_close: list[Callable[[], object]] = []
         self.survives = experiment.transport.on_loss == "continue"
         self.membership = membership_of(self)
         self.team: Team = self.membership.team
@@ -114,7 +120,9 @@ class Training:
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
         self.outsiders = checks.Outsiders(job, self.warning)
-        self.overlap = Overlap(self.model, self.finish_exchange, lambda p: self.shadow.mark(p))
+        self.overlap = Overlap(self.model, self.finish_exchange, self._mark_one)
+        self.ending = Ending(job, parameters, self._note_export)
+        self.allows_uneven = True
         self._overwrite_with_mean = overwrite_with_mean
         self._uncalled = 0  # This counts the iterations since the last call of `step`.
         self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
@@ -131,6 +139,7 @@ class Training:
             self._unhook()
             raise
         self.membership.after_join()
+        self.mark_weights()
         job.members[number] = self
 
     @property
@@ -146,6 +155,11 @@ class Training:
     def gradients_differ(self) -> bool:
         """Return whether another rank has another gradient of the same parameters after the backward pass."""
         return self.ranks.size > 1 or self.options.averages_gradients
+
+    @property
+    def counts(self) -> bool:
+        """Return whether this rank's weights belong in the mean model, once all ranks are in a collective call."""
+        return self.team.is_member and not self.membership.attendance.is_stale(self.steps)
 
     # --- messages ---
 
@@ -217,6 +231,7 @@ class Training:
             self.warning("the optimizer has not moved the parameters: call optimizer.step() before peers.step()")
         self.prepare(None)
         self.membership.end_step()
+        self.mark_weights()
 
     def end_iteration(self, is_marked: bool) -> None:
         """Count a step of the optimizers, unless a call of `step` will. `is_marked` is that of `Membership.end_step`."""
@@ -230,6 +245,9 @@ class Training:
         `optimizer` is the one that is about to step, or None in `Peers.step`.
         """
         self.refuse_while_averaged("optimizer.step")
+        self.clipping.before_step(self.steps)
+        if optimizer is not None or not self.options.has_optimizer:
+            self.ending.edits.before_step(self.steps)
         self.copies.follow(self.hooks.handles.values())
         self.membership.end_gradient()
         self.membership.begin_step()
@@ -241,14 +259,29 @@ class Training:
         size = id(optimizer), sum(len(group["params"]) for group in getattr(optimizer, "param_groups", ()))
         if size not in self._checked:
             self.parameters.refuse_new()
-            self.outsiders.name(optimizer)
+            self.outsiders.refuse(optimizer)
             self._checked.add(size)
         if self.parameters.thawed():
             self.monitor.request_review()
             if self.team.ranks.size == 1:
                 self.membership.review(stays=True)
 
+    def mark_weights(self) -> None:
+        """Note that the present weights are the result of the training, and not of the script's edits."""
+        if self.job.world.size > 1:
+            self.ending.edits.mark()
+
+    def _mark_one(self, parameter: torch.Tensor) -> None:
+        self.shadow.mark(parameter)
+        self.ending.edits.mark_one(parameter)
+
+    def _note_export(self) -> None:
+        if not self.is_averaged and not self.job.current_call:
+            self.ending.note_export(self.steps)
+
     def refuse_while_averaged(self, call: str) -> None:
+        if self.is_averaged:
+            self.release_mean()
         if self.is_averaged:
             raise ConfigError(f"{call}() was called inside `with peers.averaged():`. Call it after that block")
 
@@ -291,6 +324,7 @@ class Training:
         self.regrouping.form(group, stays, counts)
         if stays:
             self.connect()
+            self.mark_weights()
 
     # --- as a member of the job ---
 
@@ -314,8 +348,19 @@ class Training:
         self.overlap.finish()
         self.copies.follow(self.hooks.handles.values())
 
-    def average(self) -> None:
-        self._overwrite_with_mean(self)
+    def before_close(self) -> None:
+        self.overlap.finish()
+        self.ending.begin(self.steps, self.reloads.before is not None, self.allows_uneven)
+
+    def finish(self, wants_mean: bool) -> None:
+        reports = self.ending.gather(self.counts, self.membership.attendance.idle)
+        keepers = self.ending.keepers(reports)
+        for warning in warnings_of(reports, keepers, wants_mean):
+            self.warning(warning)
+        if wants_mean:
+            keeps = self.job.world.rank in keepers
+            another_counts = any(report.counts for rank, report in enumerate(reports) if rank not in keepers)
+            self._overwrite_with_mean(self, self.counts and not (keeps and another_counts), keeps)
 
     def close(self) -> None:
         self.membership.close()
@@ -324,6 +369,8 @@ class Training:
         self.phase = Phase.CLOSED
         del self.job.members[self.number]
         self._unhook()
+        for undo in self.on_close:
+            undo()
         self.disconnect()
         self.correction = self.regrouping.correction = Correction()
 
@@ -335,4 +382,5 @@ class Training:
         self.start_check.detector.remove()
         self.overlap.remove()
         self.reloads.remove()
+        self.ending.remove()
         self.team.siblings.close()

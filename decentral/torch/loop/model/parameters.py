@@ -148,6 +148,10 @@ class ModelParameters:
     def owns(self, parameter: torch.Tensor) -> bool:
         return id(parameter) in self._names
 
+    def name_of(self, parameter: torch.Tensor) -> str:
+        """Return the name of a parameter, or an empty string if the model does not have it."""
+        return self._names.get(id(parameter), "")
+
     def copies_in(self, state: Any) -> dict[str, torch.Tensor]:
         """Return the copies of parameters in a nested state, by their paths.
 

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import gc
 import weakref
-from contextlib import AbstractContextManager, ExitStack, nullcontext
-from functools import cache, wraps
+from contextlib import AbstractContextManager, nullcontext
 from itertools import count
-from operator import attrgetter
 from typing import Any, Protocol
 from zlib import crc32
 
@@ -19,7 +17,7 @@ import torch
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from decentral.torch.loop.model.parameters import ModelParameters
-from decentral.torch.loop.optimizer.optimizers import Handle, has_hooks, is_bare_wrapper, is_stock, unwrapped
+from decentral.torch.loop.optimizer.optimizers import Handle, has_hooks, is_bare_wrapper, is_stock
 
 JOINED = "joined"
 """This label identifies the optimizer that was passed to `join`, on all ranks and in checkpoints."""
@@ -69,10 +67,8 @@ class OptimizerHooks:
     """
 
     ranks_skip_together = False
-    _serials = count()
 
     def __init__(self, optimizer: Any, parameters: ModelParameters, listener: Listener):
-        self.serial = next(self._serials)  # All ranks must serve their models in the same order.
         self.current = optimizer
         self.handles: dict[str, Handle] = {}
         self.shifting: set[str] = set()
@@ -89,7 +85,6 @@ class OptimizerHooks:
 
         self._removers = [register_optimizer_step_pre_hook(torch.compiler.disable(notice))]
         weakref.finalize(self, self._removers[0].remove)
-        _scaler_listeners().add(self)
         if optimizer is not None:
             self._add(optimizer, JOINED)
 
@@ -213,39 +208,5 @@ class OptimizerHooks:
             del optimizer.found_inf
 
     def remove(self) -> None:
-        _scaler_listeners().discard(self)
         for remover in self._removers:
             remover.remove()
-
-
-@cache
-def _scaler_listeners() -> weakref.WeakSet[OptimizerHooks]:
-    """Return the hooks that are told when a `GradScaler` unscales, or skips a step. It has no hooks, so its methods are wrapped.
-
-    Under `join` one rank can overflow alone. It must still exchange, because its partner waits for that.
-    """
-    listeners = weakref.WeakSet[OptimizerHooks]()
-    original = torch.amp.GradScaler.step
-
-    @wraps(original)
-    def step(scaler: Any, optimizer: Any, *args: Any, **kwargs: Any) -> Any:
-        hooked = unwrapped(optimizer)
-        before = {hooks: hooks.steps_of(hooked) for hooks in listeners if not hooks.ranks_skip_together}
-        result = original(scaler, optimizer, *args, **kwargs)
-        for hooks, steps in before.items():
-            if steps is not None and hooks.steps_of(hooked) == steps:
-                hooks.report_skipped_step(hooked)
-        return result
-
-    original_unscale = torch.amp.GradScaler._unscale_grads_  # Both `unscale_` and a fused step call it.
-
-    @wraps(original_unscale)
-    def unscale(scaler: Any, optimizer: Any, *args: Any, **kwargs: Any) -> Any:
-        with ExitStack() as stack:
-            for hooks in sorted(listeners, key=attrgetter("serial")):
-                stack.enter_context(hooks.unscaling(optimizer))
-            return original_unscale(scaler, optimizer, *args, **kwargs)
-
-    torch.amp.GradScaler.step = step
-    torch.amp.GradScaler._unscale_grads_ = unscale
-    return listeners

@@ -25,6 +25,7 @@ class CommonNorm:
         travelling: The largest estimates so far of later steps, by their exchange.
         step, calls: The step of the last call, and the number of calls in it.
         usual_calls: Further calls mean that the script has skipped its step. Some scripts clip several times in each.
+        streak: The number of steps in a row that have made a call.
     """
 
     value: float | None = None
@@ -33,6 +34,7 @@ class CommonNorm:
     step: int = -1
     calls: int = 1
     usual_calls: int = 1
+    streak: int = 0
 
     def hear(self, exchange: int, estimate: float) -> None:
         if exchange > self.exchange:
@@ -47,6 +49,7 @@ class CommonNorm:
     def count_call(self, step: int) -> None:
         if step != self.step:
             self.usual_calls = min(self.usual_calls, self.calls)
+            self.streak = self.streak + 1 if step == self.step + 1 else 1
             self.step = step
             self.calls = 0
         self.calls += 1

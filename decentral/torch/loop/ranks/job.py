@@ -599,6 +599,8 @@ class Job:
         A rank whose script has ended is in this call too, so it takes part in the mean and nobody waits for it.
         """
         self._closing = closing
+        for member in self._selected(number):
+            member.before_close()
         try:
             number = self.collective("close", number, self._prepare_to_close)
         finally:
@@ -621,8 +623,8 @@ class Job:
         if wants_mean and self._script is Script.FAILED:
             self._act_on_exit()
         for member in self._selected(max(numbers)):
-            if wants_mean:
-                member.average()
+            if Closing.OWN_MODEL not in closings:
+                member.finish(wants_mean)
             member.membership.settle()
         return int(max(numbers))
 

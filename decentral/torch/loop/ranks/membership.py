@@ -11,6 +11,9 @@ from typing import Any, ClassVar, Protocol
 
 SHORT_GAP = 32
 """A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
+FEW_STEPS = 4
+STALE_SHARE = 0.125
+"""A rank's weights are stale if they lack more than a few steps, and more than this share of the training."""
 
 
 @dataclass
@@ -36,6 +39,9 @@ class Attendance:
         if self.idle:
             self.last_gap, self.idle, self.active = self.idle, 0, 0
         self.active += 1
+
+    def is_stale(self, steps: int) -> bool:
+        return self.idle > max(FEW_STEPS, STALE_SHARE * steps)
 
     @property
     def has_stopped(self) -> bool:
@@ -136,6 +142,7 @@ class Member(Protocol):
     phase: Phase
     survives: bool
     membership: Membership
+    parameters: Any
 
     @property
     def connected(self) -> bool:
@@ -150,8 +157,11 @@ class Member(Protocol):
     def arrive(self) -> None:
         """Complete any deferred updates of the parameters, before this rank waits in a collective call."""
 
-    def average(self) -> None:
-        """Overwrite the model with its mean over the ranks, inside a collective call."""
+    def before_close(self) -> None:
+        """Note the state of the model, before this rank waits in `Job.close`."""
+
+    def finish(self, wants_mean: bool) -> None:
+        """Overwrite the model with its mean over the ranks if that is wanted, inside a collective call."""
 
     def close(self) -> None:
         """Remove the training from the job, and its hooks from the model. Settle it first. This call is COLLECTIVE."""

@@ -19,6 +19,7 @@
     relay, relayed, offered the sketches for clipping, if they are relayed; see `Relay`
     norms                   what clipping returns then; see `CommonNorm`
     spikes                  the recent norms of clipping that does not wait; see `SpikeGuard`
+    selections              the lists of clipped parameters, whose positions are the keys of the last five; see `Selections`
     before_load, rewritten, history  see `Reloads`
     shifting                see `OptimizerHooks`
     division                on what this rank's share of the engine's state depends, or None if it has all of it
@@ -152,6 +153,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
     state = ranks.together(lambda: checked(state, training))
     check_method(training, state)
     _load_parameters(training, state)
+    training.mark_weights()
     if state.get("ranks", ranks.size) != ranks.size:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
     elif state.get("in_flight") != _keys_of_messages(training):

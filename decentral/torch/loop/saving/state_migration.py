@@ -21,6 +21,30 @@ def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, An
         state = _with_first_replicas(state)
     if state["format"] == 3:
         state = _from_format_3(state)
+    if "selections" not in state:
+        state = _with_numbered_selections(state)
+    return state
+
+
+def _with_numbered_selections(state: dict[str, Any]) -> dict[str, Any]:
+    """Name the lists of clipped parameters by the order of their first calls. Up to release 0.17 they had hashes.
+
+    A negative key, -1 - name, holds the reports of a `SpikeGuard`.
+    """
+    hashes = [*state.get("spikes", ()), *(key for terms in state.get("relay", ()) for key in terms if key >= 0)]
+    names = {old: new for new, old in enumerate(dict.fromkeys(hashes))}
+    names |= {-1 - old: -1 - new for old, new in names.items()}
+
+    def renamed(by_hash: dict[int, Any]) -> dict[int, Any]:
+        return {names[old]: value for old, value in by_hash.items() if old in names}
+
+    state = state | {"selections": [], "spikes": renamed(state.get("spikes", {}))}
+    for key in {"relay", "offered"} & state.keys():
+        state[key] = [renamed(terms) for terms in state[key]]
+    if "relayed" in state:
+        state["relayed"] = state["relayed"][0], [renamed(terms) for terms in state["relayed"][1]]
+    if "norms" in state:
+        state["norms"] = state["norms"][0], renamed(state["norms"][1])
     return state
 
 

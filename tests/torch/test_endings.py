@@ -1,0 +1,126 @@
+"""What `close` leaves after edits on some ranks and after unequal numbers of steps, and what it says."""
+
+from copy import deepcopy
+
+import pytest
+
+import decentral
+from decentral.errors import ConfigError
+from decentral.neighborhood.ranks import Ranks
+from tests.torch.models import RANK, RANKS, joined, nn, row, seeded, spread, torch, train
+
+pytestmark = pytest.mark.mpi
+METHODS = {
+    "pairs": {},
+    "overlap": {"algorithm": "primal-dual", "overlap": True},
+    "mean": {"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "exchange": "mean", "parts": 6, "delay": 2},
+}
+
+
+@pytest.fixture(params=METHODS)
+def begun(request):
+    model = seeded()
+    optimizer = torch.optim.AdamW(model.parameters(), 0.01)
+    with decentral.torch.join(model, optimizer, timeout=30, **METHODS[request.param]) as peers:
+        yield model, optimizer, peers
+
+
+def warnings(capfd):
+    return [line for line in capfd.readouterr().err.splitlines() if "warning" in line]
+
+
+def prune(model, best):
+    model[0].weight.data.mul_(model[0].weight.abs() > 0.2)
+
+
+def edit_a_bias(model, best):
+    model[2].bias.data += 1
+
+
+@pytest.mark.parametrize("edit", [lambda model, best: model.load_state_dict(best), prune, edit_a_bias])
+def test_a_rank_that_has_changed_its_weights_alone_keeps_them(begun, edit, capfd):
+    model, optimizer, peers = begun
+    train(model, optimizer, 2)
+    best = deepcopy(peers.average().state_dict())
+    train(model, optimizer, 6, begin=2)
+    if RANK == 0:
+        edit(model, best)
+    own = Ranks.start().all_gather(row(model).numpy())
+    peers.close()
+    assert row(model).numpy() == pytest.approx(sum(own[1:]) / (RANKS - 1) if RANK else own[0], abs=1e-6)
+    assert ["after the last step on rank 0 only" in line for line in warnings(capfd)] == [True] * (RANK == 0)
+
+
+@pytest.mark.parametrize("habit", ["nothing", "clamping", "an EMA", "pruning on all", "a swap", "averaged"])
+def test_harmless_scripts_get_the_mean_without_a_word(begun, habit, capfd):
+    model, optimizer, peers = begun
+    for step in range(6):
+        train(model, optimizer, step + 1, begin=step)
+        if habit == "clamping" and RANK == 0:  # The bound may be reached on one rank only.
+            model[2].bias.data.clamp_(max=-1 - step / 100)
+        if habit == "an EMA":
+            model.state_dict()
+    if habit == "pruning on all":
+        prune(model, None)
+    if habit == "a swap" and RANK == 0:
+        own = {name: p.detach().clone() for name, p in model.named_parameters()}
+        model.load_state_dict(seeded(seed=1).state_dict())
+        model.load_state_dict(own)
+    if habit == "averaged":
+        with peers.averaged():
+            model.state_dict()
+    peers.close()
+    assert spread(model) < 1e-12
+    assert not warnings(capfd)
+
+
+def test_close_says_that_a_rank_has_exported_its_own_model(begun, capfd):
+    model, optimizer, peers = begun
+    train(model, optimizer, 3)
+    if RANK == 1:
+        model[2].state_dict()
+    peers.close()
+    assert ["rank 1 called state_dict() after the last" in line for line in warnings(capfd)] == [True] * (RANK == 0)
+
+
+@pytest.mark.parametrize(("steps", "is_stale"), [(3, True), (25, True), (26, False)])
+def test_stale_weights_do_not_count(steps, is_stale, capfd):
+    model = seeded()
+    optimizer, peers = joined(model)
+    train(model, optimizer, 30 if RANK else steps)
+    own = row(model).numpy()
+    peers.close()
+    counted = Ranks.start().all_gather(own)[is_stale:]
+    assert row(model).numpy() == pytest.approx(sum(counted) / len(counted), abs=1e-6)
+    assert not warnings(capfd)
+
+
+def test_a_rank_may_not_wait_in_close_until_it_is_forgotten(begun, shared):
+    model, optimizer, peers = begun
+    with pytest.raises(ConfigError, match=r"rank 0 called peers.close\(\) after 5 steps.*allow_uneven=True"):
+        train(model, optimizer, 500 if RANK else 5)
+        peers.close()
+    assert peers.steps < 60
+    peers.save(shared, optimizer, done=1)
+    assert peers.resume(shared, optimizer) == 1
+    train(model, optimizer, 50 if RANK else 0)
+    peers.close(allow_uneven=True)
+    assert spread(model) < 1e-12
+
+
+def test_close_warns_of_a_rank_that_was_left_out_in_an_earlier_call(begun, capfd):
+    model, optimizer, peers = begun
+    train(model, optimizer, 55 if RANK else 5)
+    peers.mean(0)
+    peers.close()
+    assert ("rank 0 made none of the last 50 steps" in capfd.readouterr().err) == (RANK == 0)
+
+
+def test_a_parameter_of_the_optimizer_outside_the_model_is_refused():
+    model, second, offset = seeded(), nn.Linear(2, 2), nn.Parameter(torch.zeros(7))
+    optimizer = torch.optim.SGD([*model.parameters(), *second.parameters()], 0.01)
+    with decentral.torch.join(model, optimizer), decentral.torch.join(second, optimizer):
+        train(model, optimizer, 1)
+        optimizer.add_param_group({"params": [offset]})
+        with pytest.raises(ConfigError, match=r"not in the joined model, of shape \(7,\).*separate optimizer"):
+            train(model, optimizer, 1)
