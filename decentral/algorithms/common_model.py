@@ -9,7 +9,7 @@ The array operations here define the results. With `eden` on a CPU, kernels/comm
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, cast
 
@@ -305,7 +305,7 @@ class Averager:
     word: int
     residual: Array
     exponents: Array | None = None
-    tally: ErrorTally | None = None
+    tally: ErrorTally | None = field(default=None, kw_only=True)
 
     def reply(self, payloads: Array, gains: Array, words: Array | None = None) -> list[Array]:
         """Return the means of these fields, whose first axis has the agents, and update `residual`."""
