@@ -8,7 +8,7 @@ sketches estimates the number of shared rows. There are so few counters that man
 from __future__ import annotations
 
 import math
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -47,7 +47,7 @@ def refuse_shared_rows(rows: Rows, ranks: Ranks) -> None:
     if len(counts) < 2:
         return
     counters = min(COUNTERS_PER_ROW * min(counts), MOST_COUNTERS)
-    own = None
+    own: Any = None
     if len(rows.y) >= FEWEST_ROWS:
         own = tuple(_sketch(_sample(rows, MOST_ROWS / min(counts)), counters))
     sketches = [(rank, Sketch(*one)) for rank, one in enumerate(ranks.all_gather(own)) if one is not None]

@@ -25,8 +25,10 @@ TRUSTED = 0.3
 """The change of a sample's log-odds up to which its curvature counts as constant."""
 ROUNDING = 1e-14
 """A gradient norm or a relative change of the scores that is this small is a rounding error."""
+ROUGH = 0.1
+"""The share of the gradient that an ordinary step may leave unexplained."""
 RESIDUAL = 1e-4
-"""The share of the gradient that the step of a check may leave unexplained, if the coordinates whiten the Hessian."""
+"""That share for the step of a check, if the coordinates whiten the Hessian."""
 FINE_RESIDUAL = 1e-7
 """That share if they do not."""
 FLATTER = 100.0
@@ -70,7 +72,8 @@ def minimize(objective: LinearObjective, start: Array, goal: Goal) -> Minimum:
         with np.errstate(over="ignore", invalid="ignore"):
             return tuple(Newton(objective, goal, *operations).minimize(start))
 
-    return Minimum(*leader.led(sums.ranks, [sums.gradient, sums.hessian_times, sums.moments, sums.reach], solve))
+    operations = [sums.gradient, sums.hessian_times, sums.moments, sums.reach]
+    return Minimum(*leader.led(sums.ranks, start.shape, operations, solve))
 
 
 def error_of(objective: LinearObjective, x: Array) -> float:
@@ -94,45 +97,40 @@ class Newton:
     reach: Operation
 
     def minimize(self, model: Array) -> Minimum:
+        """Take rough steps until a check is due. That is an accurate step, which ends the method if it is short."""
         goal = self.goal
         gradient = self._gradient(model)
         norm = first_norm = least_norm = self._norm(gradient)
-        is_due = norm <= goal.tolerance
-        is_hard = False  # Whether a small gradient has proved misleading.
+        is_check = norm <= goal.tolerance
+        has_failed_check = False
         steps = last_progress = 0
-        while True:
-            error = math.inf
-            if norm <= min(goal.tolerance, self._sufficient_norm(model)):
-                return Minimum(model, steps, norm, goal.accuracy)
+        while norm > min(goal.tolerance, self._sufficient_norm(model)):
             scaling = None
-            if is_due or is_hard:
+            if is_check or has_failed_check:
                 scaling = self._scaling(model, norm)
             if scaling is not None and scaling.has_vanished:
-                return Minimum(model, steps, norm, error)
+                return Minimum(model, steps, norm, math.inf)
 
-            share = 0.1
-            if is_due:
+            share = ROUGH
+            if is_check:
                 is_whitened = self.objective.coordinates.is_rotated and scaling is None
                 share = RESIDUAL if is_whitened else FINE_RESIDUAL
-            elif not is_hard:
-                share = min(share, math.sqrt(norm / first_norm))
+            elif not has_failed_check:
+                share = min(ROUGH, math.sqrt(norm / first_norm))
             step, is_solved = self._step(model, gradient, share, scaling)
-            if is_due and is_solved:
-                error = self._error(model, step)
+            error = self._error(model, step) if is_check and is_solved else math.inf
             if error <= goal.accuracy:
                 return Minimum(model - step, steps, norm, error)
-            is_hard = is_hard or is_due
+            has_failed_check = has_failed_check or is_check
 
             found = None
             if steps < goal.most_steps and steps - last_progress < PATIENCE:
                 found = self._line_search(model, gradient, step)
-            if found is None and is_due:
+            if found is None and (is_check or steps == goal.most_steps):
                 return Minimum(model, steps, norm, error)
-            if found is None:
-                if steps == goal.most_steps:
-                    return Minimum(model, steps, norm, error)
+            if found is None:  # The model may be as good as rounding allows.
                 gradient = self._gradient(model)
-                is_due = True
+                is_check = True
                 continue
 
             steps += 1
@@ -141,10 +139,10 @@ class Newton:
             if norm < least_norm / 2:
                 least_norm = norm
                 last_progress = steps
-            is_due = norm <= goal.tolerance
-            is_slow = norm > earlier_norm / 2  # Rounding may keep the norm above the tolerance.
-            if is_hard or (is_slow and not is_due):
-                is_due = (is_due or is_slow) and self._error(model, step) <= goal.accuracy
+            is_check = norm <= goal.tolerance and not has_failed_check
+            if not is_check and (norm <= goal.tolerance or norm > earlier_norm / 2):
+                is_check = self._error(model, step) <= goal.accuracy
+        return Minimum(model, steps, norm, goal.accuracy)
 
     def _gradient(self, model: Array) -> Array:
         gradient: Array = self.loss_gradient(model) + self.objective.penalty * model
@@ -185,7 +183,7 @@ class Newton:
             return _without_common_shift(direction).ravel()
 
         right_side = gradient.ravel()
-        level = share * math.sqrt(max(right_side @ precondition(right_side), 0.0))
+        level = share * math.sqrt(max(float(right_side @ precondition(right_side)), 0.0))
         level = max(level, min(self.goal.tolerance, self._sufficient_norm(model)) / 2)
         if share > RESIDUAL and self._norm(gradient) > self.goal.tolerance:
             level = max(level, self.goal.tolerance / 20)

@@ -70,11 +70,11 @@ def optimum(
     def hessian(x: Array) -> Array:
         return hood.sum(problem.hessian(x)) / agents
 
-    ranks = leader.ranks_of(hood)
+    led = partial(leader.led, leader.ranks_of(hood), (problem.d,))
     x = np.zeros(problem.d) if start is None else start
     if term := getattr(problem, "nonsmooth_term", None):
         L = hood.sum(problem.constants()[0].sum(dtype=np.float64, keepdims=True))[0] / agents
-        x = leader.led(ranks, [value], partial(_fista, term=term, L=L, x=x, tolerance=tolerance))
+        x = led([value], partial(_fista, term=term, L=L, x=x, tolerance=tolerance))
         return x, value(x)[0] + float(term.value(x[None])[0])
     operator = getattr(problem, "hessian_operator", None)
     most_products = MAX_PRODUCTS
@@ -84,10 +84,10 @@ def optimum(
     if operator is not None:
         products = Products(operator, hood)
         solve = partial(_newton_cg, x=x, tolerance=tolerance, most_products=most_products)
-        return leader.led(ranks, [value, products.move_to, products.times], solve)
+        return led([value, products.move_to, products.times], solve)
     if problem.d > NEWTON_LIMIT:
-        return leader.led(ranks, [value], partial(_l_bfgs, x=x))
-    return leader.led(ranks, [value, hessian], partial(_dense_newton, label=problem.label, x=x, tolerance=tolerance))
+        return led([value], partial(_l_bfgs, x=x))
+    return led([value, hessian], partial(_dense_newton, label=problem.label, x=x, tolerance=tolerance))
 
 
 class Products:
