@@ -18,6 +18,9 @@ from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
 from decentral.state import Array
 
+FAR = 1e9
+"""Beside a value that is this many times the usual ones of its column, their squares are lost in rounding."""
+
 
 class Objective(LinearObjective):
     """The objective for `keys` of `configure`, with models in the original coordinates. Its constructor is COLLECTIVE."""
@@ -34,6 +37,10 @@ class Objective(LinearObjective):
         super().__init__(sums, coordinates, float(keys["problem"]["l2"]), has_intercept)
         self.penalty = np.zeros(coordinates.features)
         self.penalty[: sums.columns] = self.l2
+        self.may_lack_direction = False
+        """Whether far values in one row may have made columns look collinear. Only a curved loss would reveal that."""
+        if not sums.is_curved and coordinates.directions < coordinates.features:
+            self.may_lack_direction = any(ranks.all_gather(_has_far_value(rows.X, coordinates)))
 
     def new_gradient(self, gradient: Array) -> Array:
         return _new_gradient(self.coordinates, gradient)
@@ -43,6 +50,13 @@ class Objective(LinearObjective):
 
     def coefficients(self, model: Array) -> Array:
         return model[:, : self.sums.columns]
+
+
+def _has_far_value(X: Any, coordinates: AnyCoordinates) -> bool:
+    if isinstance(coordinates, SparseCoordinates):
+        X = X[:, coordinates.heavy[coordinates.heavy < X.shape[1]]].toarray()
+    magnitudes = (np.abs(column[column != 0]) for column in X.T)
+    return any(len(column) and column.max() > FAR * np.median(column) for column in magnitudes)
 
 
 def _empty_problem(name: str) -> Any:

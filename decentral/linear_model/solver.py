@@ -59,6 +59,8 @@ def by_gossip(objective: Objective, goal: Goal, rows: Rows, keys: dict[str, Any]
 def _finished(objective: Objective, goal: Goal, start: Array, rounds: int) -> Solution:
     goal = replace(goal, most_steps=max(goal.most_steps - rounds, 0))
     found = minimize(objective, start, goal)
+    if objective.may_lack_direction:
+        found = found._replace(error=math.inf)
     intercept = np.zeros(len(start))
     if objective.has_free_intercept:
         intercept = found.model[:, -1]
@@ -69,11 +71,11 @@ def _shortfall(found: Minimum, goal: Goal) -> str:
     """If rounding has ended the fit short of its tolerance, an accurate model is enough."""
     if found.error <= goal.accuracy:
         return ""
-    inaccuracy = "the model may be far from the optimum, or separable classes may have none"
+    inaccuracy = "the model may be far from the optimum"
     if math.isfinite(found.error):
         inaccuracy = f"the model is about {found.error:.2%} from the optimum"
     if found.steps < goal.most_steps:
-        return f"it has stalled, and {inaccuracy}. Strengthen the penalty, and look for extreme values in X"
+        return f"it has stalled, and {inaccuracy}. Replace extreme values in X, or strengthen the penalty"
     if found.gradient_norm <= goal.tolerance:
         return f"{inaccuracy}. Increase max_iter, or strengthen the penalty"
     return f"the gradient norm is {found.gradient_norm:.1e}, and tol = {goal.tolerance:g}. Increase max_iter or tol"

@@ -91,9 +91,20 @@ def test_one_far_value_does_not_drop_its_column(stored, code, tol, monkeypatch):
     assert error_of(model.coef_, right.coef_) < 1e-2
 
 
+def test_far_values_that_make_columns_look_collinear_give_a_warning():
+    X = np.random.default_rng(0).normal(size=(100, 2))
+    y = X @ [1, 2]
+    Ridge(alpha=0, algorithm="newton").fit(1e12 * X[:, [0, 0, 1]], y)
+    X[0] = 1e8
+    assert error_of(Ridge(algorithm="newton").fit(X, y).coef_, exact_ridge(X, y)) < 1e-6
+    X[0] = 1e13
+    with pytest.warns(ConvergenceWarning, match="Replace extreme values"):
+        Ridge(algorithm="newton").fit(X, y)
+
+
 def test_separable_classes_without_a_penalty_give_a_warning():
     X = np.random.default_rng(0).normal(size=(40, 2))
-    with pytest.warns(ConvergenceWarning, match="separable classes may have none. Strengthen the penalty"):
+    with pytest.warns(ConvergenceWarning, match="far from the optimum.*strengthen the penalty"):
         LogisticRegression(C=np.inf, algorithm="newton").fit(X, X[:, 0] > 0)
 
 

@@ -8,6 +8,7 @@ from sklearn.datasets import load_breast_cancer, load_digits
 
 from decentral.linear_model import LogisticRegression, gossip
 from decentral.problems.linear_models import Logistic
+from tests.support import hard_tables
 
 
 @pytest.fixture
@@ -36,6 +37,11 @@ def test_extrapolation_saves_rounds(monkeypatch):
     rounds = LogisticRegression().fit(X, y).n_iter_[0]
     monkeypatch.setattr("decentral.preparation.extrapolation.ESTIMATORS", ())
     assert rounds < 0.6 * LogisticRegression().fit(X, y).n_iter_[0]
+
+
+def test_slow_gossip_is_left_to_newton_steps():
+    case = hard_tables.drawn(4)  # Two far values would cost it 8,000 rounds.
+    assert LogisticRegression(C=case.C).fit(case.X, case.y).n_iter_[0] < 3000
 
 
 @pytest.mark.filterwarnings("ignore:LogisticRegression has not converged")
