@@ -17,18 +17,22 @@ LABELS = {
     "DDP, PowerSGD": "DDP, PowerSGD of rank 4",
     "DDP, 4 bits": "`compress`, 4 bits (ours)",
     "DDP, 2 bits": "`compress`, 2 bits (ours)",
-    "join": "`join` (ours)",
-    "join, patience=1.5": "`join`, `patience=1.5` (ours)",
+    "join": "`join`, `pairs` (ours)",
+    "join, patience=1.5": "`join`, `pairs`, `patience=1.5` (ours)",
     "join, primal-dual": "`join`, `primal-dual` (ours)",
-    "join, delay=True": "`join`, `delay=True` (ours)",
-    "join, parts=1": "`join`, `parts=1` (our main method)",
-    "join, parts=8": "`join`, `parts=8` (our main method)",
+    "join, delay=True": "`join`, `pairs`, `delay=True` (ours)",
+    "join, parts=1": "`join`, LT-ADMM-CC, `parts=1` (ours)",
+    "join, parts=8": "`join`, LT-ADMM-CC, `parts=8` (ours)",
 }
+LEARNING_RATE = 5e-4
+"""That of finetune.py."""
 FINE_TUNED = {
     "all-reduce": "all-reduce",
     "compress:4": "`compress`, 4 bits (ours)",
     "compress:2": "`compress`, 2 bits (ours)",
-    "pairs": "`join` (ours)",
+    "lt-admm-cc-inner": "`join`, LT-ADMM-CC as recommended (ours)",
+    "lt-admm-cc-inner:1": "`join`, LT-ADMM-CC with `parts=1`, `delay=1` (ours)",
+    "pairs": "`join`, `pairs` (ours)",
     "primal-dual": "`join`, `primal-dual` (ours)",
 }
 
@@ -95,14 +99,28 @@ def stragglers() -> str:
 
 
 def fine_tuning() -> str:
-    rows = []
+    """A row for each setting, with its error on each data set. Its costs hardly depend on the data."""
+    settings: dict[str, dict[str, dict[str, str]]] = {}
     with (RESULTS / "own-loop/finetune.csv").open(encoding="utf-8", newline="") as file:
-        for row in sorted(csv.DictReader(file), key=lambda row: float(row["error"])):
-            bits = "–"
-            if row["bits"]:
-                bits = f"{float(row['bits']):.1f}"
-            rows.append([FINE_TUNED[row["method"]], row["batch_norm"], f"{float(row['error']):.1f}", bits])
-    return markdown(["", "BatchNorm", "test error, %", "bits per parameter and step"], rows, text_columns=2)
+        for run in sorted(csv.DictReader(file), key=lambda run: (run["data"] != "fashion-mnist", float(run["error"]))):
+            settings.setdefault(_setting(run), {})[run["data"]] = run
+    rows = []
+    for setting, runs in settings.items():
+        fashion, cifar = runs.get("fashion-mnist", {}), runs.get("cifar-10", {})
+        figures = [(fashion, "error", 1), (cifar, "error", 1), (fashion or cifar, "bits", 2), (fashion, "memory", 0)]
+        cells = [f"{float(run[key]):,.{digits}f}" if run.get(key) else "–" for run, key, digits in figures]
+        rows.append([setting, *cells])
+    errors = ["error on Fashion-MNIST, %", "error on CIFAR-10, %"]
+    return markdown(["", *errors, "bits per parameter and step", "memory of a rank, MB"], rows)
+
+
+def _setting(run: dict[str, str]) -> str:
+    name = FINE_TUNED[run["method"]]
+    if run["batch_norm"] != "frozen":
+        name += f", BatchNorm {run['batch_norm']}"
+    if float(run["learning_rate"]) < LEARNING_RATE:
+        name += ", half the learning rate"
+    return name
 
 
 def figures() -> None:
@@ -119,7 +137,8 @@ def stragglers_figure() -> None:
             for (variant, curve), color, dashes in zip(curves.items(), COLORS, ("--", ":", "-"), strict=False):
                 _, seconds, losses = zip(*curve, strict=True)
                 reached = seconds_to(curve, target)
-                label = f"{variant}: {'not reached' if reached is None else f'{reached:.0f} s'}"
+                name = variant.replace("join", "pairs")
+                label = f"{name}: {'not reached' if reached is None else f'{reached:.0f} s'}"
                 axes.plot(seconds, losses, dashes, color=color, label=label)
             axes.axhline(target, color="gray", linewidth=0.8, linestyle=":")
             axes.set(xlabel="training time (s)", title=trouble)
