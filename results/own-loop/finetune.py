@@ -67,6 +67,7 @@ class Run(NamedTuple):
 RUNS = [
     Run("fashion-mnist", "lt-admm-cc-inner"),
     Run("fashion-mnist", "lt-admm-cc-inner", learning_rate=LEARNING_RATE / 2),
+    Run("fashion-mnist", "lt-admm-cc-inner:1"),
     *(Run("fashion-mnist", method) for method in ("pairs", "all-reduce", "compress:2")),
     *(Run("cifar-10", method) for method in ("pairs", "all-reduce", "compress:2", "primal-dual", "compress:4")),
     Run("cifar-10", "all-reduce", "per rank"),
