@@ -61,9 +61,8 @@ def train(model, optimizer, steps, ranks=(RANK,)):
 
 
 def whole(model):
-    return torch.cat(
-        [(t.full_tensor() if isinstance(t, DTensor) else t).flatten() for t in model.state_dict().values()]
-    )
+    values = [t.detach() for t in (*model.parameters(), *model.buffers())]
+    return torch.cat([(t.full_tensor() if isinstance(t, DTensor) else t).flatten() for t in values])
 
 
 def of_all_ranks(vector):

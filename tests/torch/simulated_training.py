@@ -156,6 +156,7 @@ class SimulatedTraining(Training):
         self.monitor = self.regrouping = self.overlap = self.reloads = self.outsiders = self.clipping = Inert()
         self.ending = Inert(edits=Inert())
         self.on_close = []
+        self.options = SimpleNamespace(has_optimizer=True)
         self.correction = Correction()
         self._checked = set()
         self._warned = set()
