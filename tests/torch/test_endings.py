@@ -83,7 +83,7 @@ def test_close_says_that_a_rank_has_exported_its_own_model(begun, capfd):
     assert ["rank 1 called state_dict() after the last" in line for line in warnings(capfd)] == [True] * (RANK == 0)
 
 
-@pytest.mark.parametrize(("steps", "is_stale"), [(3, True), (25, True), (26, False)])
+@pytest.mark.parametrize(("steps", "is_stale"), [(3, True), (19, True), (20, False)])
 def test_stale_weights_do_not_count(steps, is_stale, capfd):
     model = seeded()
     optimizer, peers = joined(model)

@@ -274,8 +274,7 @@ def test_the_data_of_all_survivors_reach_each_model(keys):
     simulation = Simulation(Schedule(0, 5, topology="star", steps=20, faults=faults, **keys)).run()
     assert simulation.losses(2) == 1
     assert {training.sources for training in simulation.trainings if training.roster.name} == {frozenset([1, 2, 3, 4])}
-    with_recent_weights = (2, 3, 4) if "batches" in keys else (1, 2, 3, 4)  # Rank 1 lacks 11 of 60 steps.
-    assert simulation.means[2][1].counted == with_recent_weights
+    assert simulation.means[2][1].counted == (1, 2, 3, 4)
 
 
 def test_patience_saves_the_time_of_a_slow_rank():

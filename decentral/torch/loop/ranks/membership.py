@@ -12,8 +12,9 @@ from typing import Any, ClassVar, Protocol
 SHORT_GAP = 32
 """A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
 FEW_STEPS = 4
-STALE_SHARE = 0.125
-"""A rank's weights are stale if they lack more than a few steps, and more than this share of the training."""
+STALE_SHARE = 1 / 3
+"""A rank's weights are stale if they lack more than a few steps, and more than this share of the training. More
+recent ones must count: where the ranks' data differ, the others' mean alone has forgotten much of this rank's."""
 
 
 @dataclass
