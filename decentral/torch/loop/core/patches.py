@@ -120,7 +120,7 @@ def _call_each() -> None:
 def _replace_inside(name: str) -> None:
     function = getattr(torch.nn.utils, name)
     real = inspect.unwrap(function)
-    wrapper = inspect.unwrap(function, stop=lambda outer: outer.__wrapped__ is real)
+    wrapper = inspect.unwrap(function, stop=lambda outer: getattr(outer, "__wrapped__", None) is real)
     for cell in getattr(wrapper, "__closure__", None) or ():
         if cell.cell_contents is real:
             cell.cell_contents = _replacement(name, real)
