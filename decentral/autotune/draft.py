@@ -171,7 +171,10 @@ class Draft(Choice):
         if not varied:
             return open_keys
         usual = replace(self.method, **{one.name: one.default for one in varied if one.default is not MISSING})
-        values = searches.ranks.share(lambda: formula_values(usual, searches.facts, str(searches.setup.hood.dtype)))
+        facts = searches.facts
+        if math.isnan(facts.L):  # The formulas need some value, on which the recursion does not depend.
+            facts = facts.with_smoothness(1.0)
+        values = searches.ranks.share(lambda: formula_values(usual, facts, str(searches.setup.hood.dtype)))
         recursion = {name: value for name, value in values.items() if isinstance(value, str) and is_auto(usual, name)}
         self.settle(recursion, Source.FORMULA, "the same for all step sizes of the study")
         if forms := [name for name in open_keys if isinstance(values[name], str)]:

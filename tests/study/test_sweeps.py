@@ -81,6 +81,13 @@ def test_a_grid_over_step_sizes_keeps_one_recursion_and_never_restarts(tmp_path,
     assert not any(record.advice.set for record in records if record.status == "diverged")
 
 
+def test_a_network_of_unknown_smoothness_can_be_swept(tmp_path):
+    pytest.importorskip("torch", reason="PyTorch is not installed")
+    network = {"problem": {"name": "torch", "model": "mlp"}, "data": "iris", "rounds": 2, "target": {}}
+    study = planned(tmp_path, {"vary": {"algorithm": {"step_size": [0.01, 0.02]}}}, **network)
+    assert [record.parameters["step_size"] for record in records_of(study)] == [0.01, 0.02]
+
+
 def test_one_grid_of_factors_suits_methods_with_other_keys(tmp_path, no_search):
     vary = {"name": ["lt-admm-cc", "cold"], "factors": {"step_size": [1, 64], "dual_step": [0.5, 1]}}
     study = planned(tmp_path, {"vary": {"algorithm": vary}})
