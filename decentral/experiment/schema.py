@@ -220,7 +220,7 @@ class Experiment(Top, frozen=True, dict=True):
     epochs: Annotated[float, Role.STOPPING] = 0.0
     max_rounds: Annotated[int, Role.STOPPING] = 0
     extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
-    objective: str = BENCHMARK
+    objective: Annotated[str, Role.FROM_THE_START] = BENCHMARK
     sweep: Annotated[list[str], Role.FROM_THE_START] = field(default_factory=list)
 
     def __post_init__(self) -> None:

@@ -40,7 +40,8 @@ def run(keys, algorithm):
 def assert_no_cliff(keys, algorithm, key):
     auto = run(keys, algorithm)
     values = auto.record["parameters"]
-    smaller = run(keys | {"rounds": 2000}, values | {key: 0.8 * values[key]})
+    coordinates = auto.record["problem"].get("settled", {}).get("problem.precondition", False)
+    smaller = run(keys | {"rounds": 2000, "precondition": coordinates}, values | {key: 0.8 * values[key]})
     assert auto.status == "target" and len(auto.record["attempts"]) == 1
     assert auto.rounds < 1.5 * smaller.rounds
 

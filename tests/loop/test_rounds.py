@@ -85,7 +85,7 @@ def test_runs_of_one_process_share_what_does_not_depend_on_the_method(tmp_path: 
     file = tmp_path / "own.csv"
     values = []
     for scale in (1, 2):  # a file counts by its content
-        file.write_text("label,a\n" + "".join(f"{i % 2},{scale * i}\n" for i in range(20)))
+        file.write_text("label,a\n" + "".join(f"{i % 2},{scale * (i % 7)}\n" for i in range(20)))
         values.append(made(data={"name": "file", "path": str(file)}).data.dataset.X.max())
     assert values[1] == 2 * values[0]
 

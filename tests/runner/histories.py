@@ -101,7 +101,6 @@ EDITS = {
     **each("algorithm.warm_up", 3, None),
     **each("algorithm.decay", 0.1, None),
     **each("algorithm.label", "Ours", None),
-    **each("algorithm.factors", {"step_size": 0.5}, None),
     **each("sweep", ["step_size"], None),
     **each("problem.micro_batch", 2, None),
     **each("problem.eval_batch", 5, None),
@@ -149,6 +148,7 @@ EDITS = {
         {"algorithm.edge_update": "slow-dual"},
         {"algorithm.estimator": {"name": "saga", "sampling": "smoothness"}},
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
+        {"algorithm.factors": {"step_size": 0.5}},
     ],
     "problem": [{"problem.l1": 0.01}, {"problem.precondition": True}],
     "data": [{"data.weighting": "samples"}, {"data.intercept": "free"}, {"data.objective": "pooled"}],
@@ -156,6 +156,7 @@ EDITS = {
 """For each key with a role, edits that set it. The first differs from every job. None removes a key."""
 NOT_EDITED = {
     "name": "another name has no stored runs",
+    "objective": "a configuration has it as data.objective",
     "out": "nor has another folder",
     "device": "the tests of the GPU's stand-in resume on the CPU",
     "transport.on_loss": "it needs ranks that die; see test_losses.py",

@@ -172,8 +172,8 @@ SLOW = """if True:
     import sys, time
     from decentral.storage import checkpoint
     from decentral import cli
-    save, seconds = checkpoint.save_arrays, [2.5]
-    checkpoint.save_arrays = lambda *these: (time.sleep(seconds.pop() if seconds else 0), save(*these))
+    save, seconds = checkpoint.save_private_arrays, [2.5]
+    checkpoint.save_private_arrays = lambda *these: (time.sleep(seconds.pop() if seconds else 0), save(*these))
     sys.exit(cli.main(sys.argv[1:]))"""
 
 
@@ -190,13 +190,13 @@ FULL = """if True:
     from decentral import cli
     from decentral import launcher
     from decentral import runner
-    runner.running.output.LARGE, save, calls = 0, checkpoint.save_arrays, []
+    runner.running.output.LARGE, save, calls = 0, checkpoint.save_private_arrays, []
     def full(*these):
         calls.append(these)
         if launcher.launched_rank() == 1 and len(calls) == 1:
             raise OSError(28, "No space left on device")
         save(*these)
-    checkpoint.save_arrays = full
+    checkpoint.save_private_arrays = full
     sys.exit(cli.main(sys.argv[1:]))"""
 
 
