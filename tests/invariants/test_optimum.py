@@ -49,7 +49,7 @@ REGRESSION = {
 
 
 def optimum(keys):
-    weights = 1 / np.array(SIZES)[AGENT] if "data.weighting" in keys or "published" in keys else np.ones(len(Y))
+    weights = 1 / np.array(SIZES)[AGENT] if "data.weighting" in keys else np.ones(len(Y))
     return np.linalg.solve(X.T @ (weights[:, None] * X), X.T @ (weights * Y))
 
 
