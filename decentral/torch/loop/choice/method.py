@@ -75,7 +75,7 @@ def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choi
         key = options.key_of_parts
         raise ConfigError(f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)")
     e = rule.experiment(options)
-    explain(rule, options)
+    explain(rule, options, e)
     topology = traits_of(algorithms.load(e.algorithm["name"])).topology
     if topology and not options.names_graph(e):
         e = replace(e, graph=replace(e.graph, topology=topology))

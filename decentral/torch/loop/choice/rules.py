@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from decentral import algorithms, logs
+from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.algorithms.replicas import suits
 from decentral.errors import ConfigError
@@ -106,8 +107,15 @@ RULES = (PARTS, IN_OPTIMIZER, NAMED, PAIRS, PRIMAL_DUAL, LEAD)
 """The first rule that applies decides. Saved states fall back on the tables of `releases`, so add a rule only here."""
 
 
-def explain(rule: Rule, options: Options) -> None:
+def explain(rule: Rule, options: Options, e: Experiment) -> None:
     """Tell the user of a choice that may surprise."""
+    kind = algorithms.load(e.algorithm["name"])
+    is_variant = issubclass(kind, LTADMMCC) and kind is not LTADMMCC
+    if is_variant and options.hooked and not options.given & {"form", "published"}:
+        log.warning(
+            f"{kind.label} runs form {e.algorithm['form']} on the optimizer's displacement, whereas the name "
+            '"lt-admm-cc" selects LT-ADMM-CC in your optimizer. To compare the two, give both the key form'
+        )
     if rule is PARTS:
         added = "".join(f", {key}={value!r}" for key, value in options.not_given(rule.defaults).items())
         log.info(f"{options.key_of_parts} selects LT-ADMM-CC in your optimizer: algorithm={INNER!r}{added}")
