@@ -1,4 +1,4 @@
-"""The key `algorithm.factors`, which multiplies values of the method after "auto" has chosen them."""
+"""The key `algorithm.factors`, which multiplies values of the method after "auto" has chosen them, and the key `sweep`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,25 @@ import math
 from dataclasses import fields
 from typing import Any
 
-from decentral.errors import ConfigError, nearest
+from decentral.errors import ConfigError, nearest, unknown
 
 FACTORS = "factors"
 STEP_SIZES = ("step_size", "dual_step", "mixing_step", "reference_step", "relaxation", "penalty")
 """The keys of a method on which its stability depends. A study that varies one is a sweep."""
+
+
+def is_sweepable(key: str) -> bool:
+    """Whether a dotted key of [algorithm] is a step size or a factor."""
+    table, _, name = key.rpartition(".")
+    if table in ("", "estimator"):
+        return name in STEP_SIZES
+    return table == FACTORS
+
+
+def check_sweep(keys: list[str]) -> None:
+    for key in keys:
+        if not is_sweepable(key):
+            raise ConfigError(unknown("step size in sweep", key, STEP_SIZES))
 
 
 def scalable_keys(method: Any) -> list[str]:

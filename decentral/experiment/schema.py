@@ -23,7 +23,7 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.data.registry import RECIPES
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import starts
-from decentral.experiment.factors import FACTORS
+from decentral.experiment.factors import FACTORS, check_sweep
 from decentral.experiment.graphs import topologies
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
@@ -227,6 +227,7 @@ class Experiment(Top, frozen=True, dict=True):
         if self.objective == "0.16.0":  # A pickle of 0.17.0 has its key `defaults` in this place.
             force_setattr(self, "objective", BENCHMARK)
         starts.check(self.x0)
+        check_sweep(self.sweep)
         for key, value, least in (
             ("rounds", self.most_rounds, 0),
             ("max_rounds", self.max_rounds, 0),

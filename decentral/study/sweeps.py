@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from decentral.experiment import Experiment
-from decentral.experiment.factors import FACTORS, STEP_SIZES
+from decentral.experiment.factors import is_sweepable
 from decentral.experiment.parsing import as_plain_data
 from decentral.roles import flat
 
@@ -36,10 +36,7 @@ def swept_keys(combinations: Iterable[Mapping[str, Any]]) -> list[str]:
 
 
 def _is_step_size(key: str) -> bool:
-    table, _, name = key.rpartition(".")
-    if table in ("algorithm", "algorithm.estimator"):
-        return name in STEP_SIZES
-    return table == f"algorithm.{FACTORS}"
+    return key.startswith("algorithm.") and is_sweepable(key.removeprefix("algorithm."))
 
 
 def as_stored(runs: Sequence[Experiment]) -> list[Experiment]:

@@ -63,6 +63,11 @@ def test_bad_factors_are_refused(factors, message, tmp_path, no_search):
         run(tmp_path, {"factors": factors})
 
 
+def test_a_misspelled_key_of_a_sweep_is_refused(tmp_path):
+    with pytest.raises(ConfigError, match='did you mean "dual_step"'):
+        run(tmp_path, {}, sweep=["dualstep"])
+
+
 def test_a_single_run_that_a_factor_makes_unstable_is_told_so(tmp_path, no_search):
     record = read_run_record(run(tmp_path, {"factors": {"step_size": 64}}).folder)
     assert (record.status, len(record.attempts)) == ("diverged", 1)
