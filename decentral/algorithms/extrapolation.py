@@ -15,7 +15,7 @@ is sent. (1) needs only the inner products of the newest change with the others,
   *position* t_j: a block adds 1 to it, and (2) combines the positions like the states. If Σ_j w_j t_j would undo most
   of the newest block, the state stays as it is.
 - Where the loss is nearly linear, as far from the optimum, a long jump of (2) overshoots, and the next block runs
-  back. Then the state returns to where it was before the jump, and the history begins anew.
+  back. Then the state returns to where it was before the jump, and the history is cleared.
 
 Walker, Ni. Anderson acceleration for fixed-point iterations. SIAM J. Numer. Anal. 2011.
 """
