@@ -1,0 +1,132 @@
+"""The one search that moves step sizes: a compass search in log space.
+
+It multiplies the best values so far by one move after another. A move that wins is repeated. Once every move of a stage
+has lost, the shorter moves of the next stage follow. Callers differ in their scorer, their directions and their budget.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+Values = Mapping[str, float]
+Move = Mapping[str, float]
+"""The factor on each key that changes."""
+Directions = Sequence[Sequence[Move]]
+"""The moves of each stage in the order of their trials, the longest stage first."""
+Admit = Callable[[Values], Values | None]
+"""Returns the nearest values that a trial can run, such as whole numbers, or None if there are none."""
+SAME = 1e-3
+"""Values that differ by less than this share count as one trial."""
+
+
+class Ordered(Protocol):
+    def __lt__(self, other: Any, /) -> bool: ...
+
+
+Cost = TypeVar("Cost", bound=Ordered)
+
+
+class Trial(NamedTuple, Generic[Cost]):
+    """Values and their cost. Lower is better."""
+
+    values: Values
+    cost: Cost
+
+
+class Scorer(Protocol[Cost]):
+    def __call__(self, values: Values, limit: Cost) -> Cost:
+        """Return the cost of the values.
+
+        The `limit` is the best cost so far. A scorer may end a trial that will not beat it, and then returns a cost that is
+        no lower. It does the same if noise could explain the gain, or if its budget is spent.
+        """
+
+
+def propose(
+    start: Values, directions: Directions, history: Sequence[Trial[Cost]], admit: Admit | None = None
+) -> Values | None:
+    """Return the values of the next trial, or None if no move is left.
+
+    The result depends on the arguments alone, so a stored history continues. It may hold trials that were not proposed here.
+    """
+    if not history:
+        return start
+    winners = _winners(history)
+    best = winners[-1].values
+    before = winners[-2].values if len(winners) > 1 else None
+    for move in _moves_in_turn(directions, before, best, admit):
+        values = _moved(best, move, admit)
+        if values is not None and not any(_is_same(values, trial.values) for trial in history):
+            return values
+    return None
+
+
+def search(starts: Iterable[Values], directions: Directions, score: Scorer[Cost], failed: Cost) -> Trial[Cost] | None:
+    """Improve on the first of the `starts` whose cost is below `failed`. Return None if there is none."""
+    history: list[Trial[Cost]] = []
+    for start in starts:
+        history.append(Trial(start, score(start, failed)))
+        if history[-1].cost < failed:
+            break
+    else:
+        return None
+    best = history[-1]
+    while (values := propose(start, directions, history)) is not None:
+        history.append(Trial(values, score(values, best.cost)))
+        if history[-1].cost < best.cost:
+            best = history[-1]
+    return best
+
+
+def both_ways(moves: Iterable[Move], length: float = 1.0) -> list[Move]:
+    """Return each move followed by its opposite, with the factors raised to the power `length`."""
+    return [{key: factor ** (sign * length) for key, factor in move.items()} for move in moves for sign in (1, -1)]
+
+
+def _winners(history: Sequence[Trial[Cost]]) -> list[Trial[Cost]]:
+    """Return the trials that were the best when they ended."""
+    winners = [history[0]]
+    for trial in history[1:]:
+        if trial.cost < winners[-1].cost:
+            winners.append(trial)
+    return winners
+
+
+def _moves_in_turn(directions: Directions, before: Values | None, best: Values, admit: Admit | None) -> Iterator[Move]:
+    """Yield the move that led from `before` to `best`, the others of its stage, and then the later stages.
+
+    If no move led there, the first stage begins.
+    """
+    first_stage, first_move = 0, 0
+    if before is not None:
+        first_stage, first_move = _position(directions, before, best, admit)
+    for index, stage in enumerate(directions):
+        if index == first_stage:
+            yield from stage[first_move:]
+            yield from stage[:first_move]
+        elif index > first_stage:
+            yield from stage
+
+
+def _position(directions: Directions, before: Values, best: Values, admit: Admit | None) -> tuple[int, int]:
+    for stage_index, stage in enumerate(directions):
+        for move_index, move in enumerate(stage):
+            values = _moved(before, move, admit)
+            if values is not None and _is_same(values, best):
+                return stage_index, move_index
+    return 0, 0
+
+
+def _moved(values: Values, move: Move, admit: Admit | None) -> Values | None:
+    moved = {key: value * move.get(key, 1) for key, value in values.items()}
+    if admit is None:
+        return moved
+    return admit(moved)
+
+
+def _is_same(values: Values, other: Values) -> bool:
+    if values.keys() != other.keys():
+        return False
+    return all(math.isclose(value, other[key], rel_tol=SAME) for key, value in values.items())
