@@ -21,8 +21,9 @@ from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.plan import STEP, Goal
-from decentral.autotune.restarts import FORMULAS, Ladder, Searches, candidates
+from decentral.autotune.restarts import FORMULAS, Ladder, candidates
 from decentral.autotune.search import biased_gossip
+from decentral.autotune.searches import Searches
 from decentral.errors import ConfigError, DivergedError, Notice, ProblemError, Topic
 from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle

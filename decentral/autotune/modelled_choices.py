@@ -12,7 +12,7 @@ from decentral.autotune import compression
 from decentral.autotune.candidate import NoValues
 from decentral.autotune.method import method_of
 from decentral.autotune.plan import Goal
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.compressors.auto import Auto
 from decentral.errors import ProblemError
 from decentral.timing.plan import Hardware, try_rounds

@@ -13,7 +13,8 @@ from decentral.autotune import measured_error
 from decentral.autotune.draft import Draft, formula_values, ignored_auto, scalars, theory_warnings
 from decentral.autotune.method import Method
 from decentral.autotune.plan import STEP
-from decentral.autotune.restarts import Ladder, Searches
+from decentral.autotune.restarts import Ladder
+from decentral.autotune.searches import Searches
 from decentral.experiment import Experiment
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks

@@ -37,7 +37,7 @@ from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.autotune.surrogate import Curvature
 from decentral.autotune.testbed import Subject
 from decentral.estimators import Oracle

@@ -22,7 +22,7 @@ from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.run_length import ResolvedRun
 from decentral.autotune.draft import COMPONENTS
 from decentral.autotune.resolve import kept_parameters, resolve
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.data import sparse
 from decentral.errors import ConfigError, DecentralError, Notice, Topic
 from decentral.estimators import Oracle, site_batches

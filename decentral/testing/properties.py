@@ -10,7 +10,7 @@ import numpy as np
 
 from decentral.algorithms.base import compressor_of, local_steps_of
 from decentral.autotune.resolve import resolve
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.compressors import Quantize
 from decentral.errors import ConfigError, unknown
 from decentral.estimators import Full, Memory, Oracle

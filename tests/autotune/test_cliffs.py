@@ -10,7 +10,7 @@ import decentral
 from decentral.autotune import sampling_noise
 from decentral.autotune.candidate import Candidate
 from decentral.autotune.own_models import Scorer
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.autotune.trial import Trials
 from decentral.preparation import cache
 

@@ -3,7 +3,7 @@
 import pytest
 
 import decentral
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.neighborhood.ranks import Ranks
 
 CASE = {"graph": "star:5", "data": "breast-cancer", "l2": 0.01, "algorithm": "lt-admm-cc", "compressor": "quantize:8"}

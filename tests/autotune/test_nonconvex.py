@@ -10,7 +10,7 @@ from decentral.autotune import plan
 from decentral.autotune.candidate import Candidate
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.resolve import resolve
-from decentral.autotune.restarts import Searches
+from decentral.autotune.searches import Searches
 from decentral.neighborhood.ranks import Ranks
 from tests.all_cases import long
 

@@ -175,7 +175,7 @@ def test_only_rank_zero_hashes_and_needs_the_file(is_shared, monkeypatch):
 
 @pytest.mark.mpi
 def test_the_search_reads_only_a_subsample_of_a_mapped_file(tmp_path, monkeypatch):
-    from decentral.autotune import restarts, surrogate
+    from decentral.autotune import searches, surrogate
     from decentral.neighborhood.ranks import Ranks
 
     ranks = Ranks.start()
@@ -183,13 +183,13 @@ def test_the_search_reads_only_a_subsample_of_a_mapped_file(tmp_path, monkeypatc
     np.savez(tmp_path / "rows.npz", X=X, y=X[:, 0] > 0)
     path = ranks.all_gather(str(tmp_path / "rows.npz"))[0]
     monkeypatch.setattr("decentral.data.lazy.SMALL", 0)
-    for module in (restarts, surrogate):
+    for module in (searches, surrogate):
         monkeypatch.setattr(module, "MAX_DATA_ENTRIES", 1000)
     e = decentral.configure(algorithm="nids", estimator="full", l2=0.3, graph=f"path:{ranks.size}", data={"path": path})
     alone = decentral.setup(e, ranks=Ranks(), optimum=False)
     held = []
-    losses = restarts.Searches.losses
-    monkeypatch.setattr(restarts.Searches, "losses", lambda *arguments: held.append(losses(*arguments)) or held[-1])
+    losses = searches.Searches.losses
+    monkeypatch.setattr(searches.Searches, "losses", lambda *arguments: held.append(losses(*arguments)) or held[-1])
     shared = decentral.setup(e, optimum=False)
     shared.close()
     assert held or ranks.rank > 0

@@ -77,7 +77,7 @@ def test_given_step_sizes_restart_once_and_only_if_that_changes_the_update(keys,
 @pytest.mark.core
 def test_an_automatic_step_size_shrinks_before_the_update_changes(monkeypatch):
     too_large = Candidate({"step_size": 500.0})
-    monkeypatch.setattr("decentral.autotune.restarts.Searches.first", lambda self: too_large)
+    monkeypatch.setattr("decentral.autotune.searches.Searches.first", lambda self: too_large)
     monkeypatch.setattr("decentral.algorithms.lt_admm_cc_values.tune", lambda *arguments: {"step_size": 50.0})
     outcome = run(SMALL, EXPLODING | {"step_size": "auto"})
     assert updates(outcome) == ["zero-sum"] * 4 + ["plain"]

@@ -8,7 +8,7 @@ def no_search(monkeypatch):
     """Give every "auto" of a convex run the value of its formula."""
     from decentral.autotune.candidate import NoValues
 
-    monkeypatch.setattr("decentral.autotune.restarts.Searches.first", lambda self: NoValues.NO_TRIALS)
+    monkeypatch.setattr("decentral.autotune.searches.Searches.first", lambda self: NoValues.NO_TRIALS)
 
 
 @pytest.fixture

@@ -1,0 +1,180 @@
+"""Run the plan of a setup once, on rank 0 or on all ranks, and keep its result."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import astuple, dataclass
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from decentral.algorithms.choice import Origin, Source
+from decentral.algorithms.facts import Facts
+from decentral.autotune import climb, strategies
+from decentral.autotune.candidate import Candidate, NoValues, Result
+from decentral.autotune.constants import MAX_DATA_ENTRIES
+from decentral.autotune.method import method_of
+from decentral.autotune.own_models import Scorer
+from decentral.autotune.plan import Place, Plan, make_plan
+from decentral.autotune.served import Service
+from decentral.autotune.surrogate import Losses
+from decentral.autotune.testbed import Subject
+from decentral.autotune.trial import gradient_counts
+from decentral.data.lazy import Rows
+from decentral.errors import DivergedError, ProblemError
+from decentral.experiment import Experiment
+from decentral.experiment.assembly import without_data
+from decentral.experiment.factors import FACTORS
+from decentral.loop import Setup
+from decentral.neighborhood.ranks import Ranks
+from decentral.problems import Problem
+from decentral.problems.pooled import with_mean_size
+from decentral.state import Array
+
+
+@dataclass(frozen=True)
+class Searches:
+    """Runs step-size searches for one setup.
+
+    `cache` holds the results of earlier searches with the same graph, data and problem.
+    `has_tried_smoothness` says that the L of the `facts` comes from trials, because the problem has none.
+    """
+
+    experiment: Experiment
+    setup: Setup
+    facts: Facts
+    ranks: Ranks
+    cache: dict[str, Any]
+    has_tried_smoothness: bool = False
+
+    @property
+    def problem_facts(self) -> Facts:
+        if self.has_tried_smoothness:
+            return self.facts.with_smoothness(math.nan)
+        return self.facts
+
+    @cached_property
+    def plan(self) -> Plan:
+        return make_plan(self.setup, self.problem_facts, self.experiment.target)
+
+    def with_values(self, values: Mapping[str, Any]) -> Searches:
+        """Return the searches for the same method with other values of some keys."""
+        method = method_of(self.setup)
+        setup = dataclasses.replace(self.setup, method=dataclasses.replace(method, **values))
+        return dataclasses.replace(self, setup=setup)
+
+    @property
+    def has_floor(self) -> bool:
+        return bool(self.setup.method.floor) or self.facts.estimator == "sgd"
+
+    def first(self) -> Result:
+        """Return the step sizes of the first attempt, or the reason why the formulas stay. COLLECTIVE."""
+        if self.plan.place is None:
+            return NoValues.NO_TRIALS
+        e, method = self.experiment, self.setup.method
+        # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
+        table = json.loads(e.essence)["algorithm"]
+        if e.factors:  # They act after the search, so one search serves them all.
+            del table[FACTORS]
+        key = f"{method} {table} {self.facts.estimator} {e.target} {self.plan}"
+        if self.has_floor:
+            key += f" {self.setup.rounds}"
+        if e.published:
+            key += " published"
+        if self.plan.place is Place.RANKS:  # These trials depend on the seed and the starting points.
+            key += e.essence
+        elif e.x0 != "zero":
+            key += repr(self.facts.compression_error)
+        if key not in self.cache:
+            self.cache[key] = self._search()
+        found: Result = self.cache[key]
+        return found
+
+    def account(self, found: Result) -> str:
+        """Return the plan in a line, with what became of it."""
+        if isinstance(found, NoValues) and found is not NoValues.NO_TRIALS:
+            return f"{self.plan}; {found.value}, so the formulas stayed"
+        if isinstance(found, Candidate) and found.remark:
+            return f"{self.plan}; {found.remark}"
+        return str(self.plan)
+
+    def origins(self, found: Candidate) -> dict[str, Origin]:
+        """Return the origin of each value of `first` that its trials have varied. The others follow from the formulas."""
+        plan = self.plan
+        if found.remark and plan.fallback:
+            plan = plan.fallback
+        origin = Origin(Source.SEARCH, plan.summary)
+        if found.derivation:
+            origin = Origin(Source.DERIVED, f"from {plan.summary}, {found.derivation}")
+        return dict.fromkeys(plan.keys, origin)
+
+    def _search(self) -> Result:
+        """Run the trials of the plan. COLLECTIVE."""
+        if self.plan.place is Place.RANKS:
+            scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
+            with self.ranks.aborting(ProblemError, DivergedError):
+                return climb.search(self.setup, self.facts, scorer, self.plan)
+
+        def as_plain_data(losses: Losses) -> Any:
+            found = strategies.search(Subject(self.setup, self.facts, losses, self.experiment.target), self.plan)
+            if isinstance(found, NoValues):
+                return found.value
+            return astuple(found)
+
+        sent = self.on_rank_zero(as_plain_data)
+        if isinstance(sent, str):
+            return NoValues(sent)
+        return Candidate(*sent)
+
+    def sample(self) -> Problem:
+        """Return the losses of this rank's agents on the samples that the trials of `climb` score."""
+        setup = self.setup
+        stride = climb.sample_stride(self.problem_facts)
+        if setup.data is not None:
+            stride = setup.data.safe_stride(stride)
+        if setup.data is None or stride == 1 or (setup.problem.convex and self.problem_facts.L > 0):
+            return setup.problem
+        problem = setup.data.problem(self.experiment, setup.graph.ids[setup.hood.agents], stride)
+        return with_mean_size(problem, setup.problem, stride)
+
+    def on_rank_zero(self, search: Callable[[Losses], Any]) -> Any:
+        """Call `search` on rank 0 with the losses of all agents, and return its result on every rank. COLLECTIVE.
+
+        If each agent has its own data file, or a large file is mapped, the other ranks compute their agents' gradients for rank 0.
+        """
+        if self._is_mapped_and_large():
+            mapped = Service(self.setup, self.ranks, self.losses, gradient_counts)
+
+            def losses(agents: Array, every: int) -> Problem:
+                return mapped.losses(agents, every) if every == 1 else self.losses(agents, every)
+
+            return mapped.run(lambda _: search(losses))
+        if self.setup.data is None or self.setup.data.shares is None:
+            return self.ranks.share(lambda: search(self.losses))
+        service = Service(self.setup, self.ranks, self.losses, gradient_counts)
+        return service.run(search)
+
+    def _is_mapped_and_large(self) -> bool:
+        """Whether rank 0 should read only the subsample for the surrogate. Only full gradients are served."""
+        data = self.setup.data
+        if self.facts.stochastic and self.plan.place is Place.ONE_PROCESS:
+            return False
+        if self.ranks.size == 1 or data is None or data.shares or self.setup.problem.nonsmooth_term:
+            return False
+        return isinstance(data.dataset.X, Rows) and data.dataset.X.size > 2 * MAX_DATA_ENTRIES
+
+    def losses(self, agents: Array, every: int) -> Problem:
+        """Build the float64 losses of these agents in this process, keeping one sample in `every`."""
+        e, setup = self.experiment, self.setup
+        if every == 1 and e.dtype == "float64" and np.array_equal(agents, setup.hood.agents):
+            return setup.problem
+        exact, ids = replace(e, dtype="float64"), setup.graph.ids[agents]
+        if setup.data is None:
+            return without_data(exact, ids, setup.graph.n_agents + len(e.gone))
+        problem = setup.data.problem(exact, ids, every, in_file=len(agents) > setup.hood.n)
+        return with_mean_size(problem, setup.problem, every)
