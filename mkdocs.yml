@@ -65,7 +65,6 @@ nav:
       - federated.md
       - compressors.md
       - graphs.md
-      - unreliable.md
       - data.md
       - step-sizes.md
   - PyTorch:
@@ -101,6 +100,7 @@ nav:
           - Integrations: api/integrations.md
           - Extension points: api/extending.md
           - Exceptions: api/errors.md
+      - file-formats.md
       - glossary.md
   - Extending:
       - extending/algorithm.md

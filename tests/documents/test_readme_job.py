@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
+import decentral
 from decentral.cli.demo import AGENTS, METHODS
 from decentral.storage.records import read_trace
+from tests.documents.examples import blocks
 from tests.support.mpirun import mpirun, pytestmark  # noqa: F401
 
 ROOT = Path(__file__).parents[2]
@@ -50,6 +52,15 @@ def test_the_table_has_the_costs_of_the_job(name, tmp_path, monkeypatch):
     assert record["status"] == "target" and record["data"]["rows"] == 32_561
     measured = record["parameters"].get("local_steps", 1), trace["round"][-1], trace["wire_bytes"][-1] / AGENTS / 1000
     assert measured == pytest.approx(list(map(int, cells(README, f"{ROWS[name]} |"))), rel=ROUNDING)
+
+
+def test_the_own_method_has_the_equations_of_lead(tmp_path):
+    [block] = [block for block in blocks(ROOT / "README.md") if block.file == "mine.py"]
+    (tmp_path / "mine.py").write_text(block.code)
+    job = {"graph": "ring:4", "compressor": "quantize:8", "rounds": 20, "out": tmp_path}
+    steps = {"step_size": 0.1, "mixing_step": 0.5, "reference_step": 0.5}
+    mine, lead = (decentral.run(job | steps | {"algorithm": name}) for name in (f"{tmp_path}/mine.py:Mine", "lead"))
+    assert mine.x == pytest.approx(lead.x, abs=1e-12)
 
 
 @pytest.mark.parametrize("name", ROWS)
