@@ -9,8 +9,9 @@ import sys
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 K = TypeVar("K", bound=Hashable)
 GROUP, LIMITS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
@@ -146,10 +147,16 @@ def single_threaded() -> Iterator[None]:
     if all(os.environ.get(name) == "1" for name in THREADS):
         yield
         return
+    with _blas_libraries(len(sys.modules)).limit(limits=1):  # It restores only these libraries.
+        yield
+
+
+@lru_cache(maxsize=1)
+def _blas_libraries(modules: int) -> Any:
+    """Find the loaded BLAS libraries. That takes milliseconds, so it is repeated only if the number of `modules` changes."""
     from threadpoolctl import ThreadpoolController  # the import takes 6 ms
 
-    with ThreadpoolController().select(user_api="blas").limit(limits=1):  # It restores only what is selected.
-        yield
+    return ThreadpoolController().select(user_api="blas")
 
 
 @contextmanager
