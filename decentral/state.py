@@ -15,7 +15,6 @@ import dataclasses
 import math
 import re
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
@@ -62,23 +61,30 @@ def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
     """
     if not dataclasses.is_dataclass(state):
         raise ConfigError(f"the state of a method must be a dataclass, but it has type {type(state).__name__}")
-    hints = _hints(type(state))  # type: ignore[arg-type]  # a class is hashable
-    for field in dataclasses.fields(state):
-        value = getattr(state, field.name)
-        if dataclasses.is_dataclass(value):
-            yield from rows(value, f"{prefix}{field.name}.")
+    for name, kind in _kinds_of_fields(type(state)).items():  # type: ignore[arg-type]  # a class is hashable
+        value = getattr(state, name)
+        if value is None:
+            continue
+        if kind and isinstance(value, np.ndarray):
+            yield prefix + name, kind, value
+        elif dataclasses.is_dataclass(value):
+            yield from rows(value, f"{prefix}{name}.")
         elif isinstance(value, list) and value and all(map(dataclasses.is_dataclass, value)):
             for index, item in enumerate(value):
-                yield from rows(item, f"{prefix}{field.name}.{index}.")
-        elif value is not None:
-            try:
-                kind = _kind(hints[field.name])
-            except TypeError:
-                where = f"{type(state).__module__}.{type(state).__name__}.{field.name}"
-                raise ConfigError(
-                    f"{where}: give Agents, Known, Arcs or Samples from decentral.state as its type annotation"
-                ) from None
-            yield f"{prefix}{field.name}", kind, value
+                yield from rows(item, f"{prefix}{name}.{index}.")
+        elif kind:
+            yield prefix + name, kind, value
+        else:
+            where = f"{type(state).__module__}.{type(state).__name__}.{name}"
+            raise ConfigError(
+                f"{where}: give Agents, Known, Arcs or Samples from decentral.state as its type annotation"
+            )
+
+
+@cache
+def _kinds_of_fields(state: type) -> dict[str, str]:
+    """Return the kind of each field of a state, or "" if its type names none."""
+    return {field.name: _kind(_hints(state)[field.name]) for field in dataclasses.fields(state)}
 
 
 def added_later() -> Any:
@@ -113,11 +119,7 @@ def kinds(method: Any) -> list[str]:
     except NameError:  # a user's module may import the type only for type checking
         state = None
     hints = _hints(state) if isinstance(state, type) and dataclasses.is_dataclass(state) else {"x": Agents}
-    found = []
-    for hint in hints.values():
-        with suppress(TypeError):
-            found.append(_kind(hint))
-    return found
+    return [kind for kind in map(_kind, hints.values()) if kind]
 
 
 def _kind(hint: Any) -> str:
@@ -125,7 +127,7 @@ def _kind(hint: Any) -> str:
         for mark in getattr(option, "__metadata__", ()):
             if isinstance(mark, str):
                 return mark
-    raise TypeError(f"a state field must be Agents, Known, Arcs or Samples, not {hint}")
+    return ""
 
 
 def blend(

@@ -251,7 +251,7 @@ class Exchanges(Traffic):
             return u if then is None else then(u)
         payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([rows for _, rows in blocks])
         if message.kind == "arcs":
-            payload = np.take(payload, self.reverse, axis=0)
+            payload = payload.take(self.reverse, axis=0)
         rows = (
             compressor.decode(payload, message.d, message.dtype) if u is None else compressor.advance(payload, u, step)
         )

@@ -19,9 +19,10 @@ def digest(kind: type) -> str:
     """Return a digest of the files of a class's built-in bases, and of those that they import from the packages of components."""
     modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
     files = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
+    files = [file for file in files if file.is_file()]
     digests: dict[Path, str] = {}
     for file in files:  # The list grows.
-        if file not in digests and file.is_file():
+        if file not in digests:
             digests[file], imported = _read(file, file.stat().st_mtime)
             files += imported
     return sha256("".join(digests.values()).encode()).hexdigest()
