@@ -18,7 +18,8 @@ from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
 from decentral.report.reading.budget import Budget
-from decentral.report.tables.tidy import results
+from decentral.report.reading.runs import Run
+from decentral.report.tables.tidy import frame_of
 from decentral.storage.recorder import unwritable
 from decentral.study import grid, same_problem
 from decentral.study.tuned_study import Search, tune_study
@@ -86,9 +87,10 @@ def run_study(
         plan = tune(plan, Search(trials, goal, prices=(network, t_g), resume=resume), workers, Printer(quiet))
     if resume:
         plan = grid.with_stored_defaults(plan)
-    if execute(plan, plan.runs, count_workers(workers), quiet, resume) > 128:
+    exit_status, stored = _execute(plan, plan.runs, count_workers(workers), quiet, resume)
+    if exit_status > 128:
         raise KeyboardInterrupt
-    frame = results(plan.folder, at=at, network=network, t_g=t_g)
+    frame = frame_of(stored, at=at, network=network, t_g=t_g)
     frame.attrs["folder"] = str(plan.folder)
     return frame
 
@@ -171,6 +173,14 @@ def tune(plan: grid.Study, search: Search, workers: int, printer: Printer) -> gr
 
 def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool, resume: bool = False) -> int:
     """Execute these runs of a study together with the other ranks, and print the outcome. Returns the exit status."""
+    exit_status, _ = _execute(plan, runs, workers, quiet, resume)
+    return exit_status
+
+
+def _execute(
+    plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool, resume: bool
+) -> tuple[int, Sequence[Run]]:
+    """Do what `execute` does. On rank 0, also return the stored runs of the study."""
     rank, size = launched_rank(), max(1, launched())
     experiments = [run.experiment for run in plan.runs]
     same_problem.check_functions(experiments)
@@ -184,6 +194,7 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
         signal, ended = work_off([run.experiment for run in runs], workers, (rank, size), printer.runs, resume)
     finally:
         printer.stop()
+    comparison = None
     if rank == 0:
         same_problem.check_records(experiments)
         try:
@@ -192,6 +203,8 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
             raise unwritable(plan.folder, error) from None
         status.report(status.Status(status.Event.ENDED, str(plan.folder)))
         tables.print_study(plan, ended, len(runs), comparison, stale)
+    stored = comparison.runs if comparison else []
     if signal:
-        return 128 + signal
-    return int(rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs)))
+        return 128 + signal, stored
+    has_failed = rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs))
+    return int(has_failed), stored

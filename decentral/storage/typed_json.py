@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import inspect
 import reprlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from types import UnionType
 from typing import Any, Self, TypeVar, cast, dataclass_transform, get_args, get_origin
@@ -15,6 +15,7 @@ import numpy as np
 from decentral.errors import ConfigError
 
 T = TypeVar("T")
+NUMBERS = (int, float, np.number, np.bool_)
 
 
 @dataclass
@@ -96,7 +97,7 @@ class _Field:
     def __init__(self, name: str, annotation: Any, default: Any):
         self.name = name
         self.key = name.removesuffix("_")
-        self.annotation = annotation
+        self.fits = _type_check(annotation)
         self.is_optional = isinstance(default, _Optional)
         self.default = default
         if self.is_optional:
@@ -117,7 +118,7 @@ class _Field:
             if isinstance(default, JsonObject):
                 default._missing_from = (view, self.key)
             return default
-        if not _fits(value, self.annotation):
+        if not self.fits(value):
             raise ConfigError(f'{view.if_damaged}"{self.key}" has a value of the wrong type, {reprlib.repr(value)}')
         if self.part is None:
             return value
@@ -138,20 +139,20 @@ class _Field:
             view.content[self.key] = value
 
 
-def _fits(value: Any, annotation: Any) -> bool:
-    """Whether a value has the declared type. All numbers and truth values count as one type."""
+def _type_check(annotation: Any) -> Callable[[Any], bool]:
+    """Return a function that tells whether a value has the declared type. All numbers and truth values count as one type."""
     kind = get_origin(annotation) or annotation
-    arguments = get_args(annotation)
     if kind is Any:
-        return True
+        return lambda value: True
+    checks = [_type_check(argument) for argument in get_args(annotation)]
     if isinstance(annotation, UnionType):
-        return any(_fits(value, one) for one in arguments)
+        return lambda value: any(fits(value) for fits in checks)
     if kind in (Sequence, list):
-        return isinstance(value, list | tuple) and all(_fits(item, arguments[0]) for item in value)
+        return lambda value: isinstance(value, (list, tuple)) and all(map(checks[0], value))
     if kind is dict:
-        return isinstance(value, dict) and all(_fits(item, arguments[1]) for item in value.values())
+        return lambda value: isinstance(value, dict) and all(map(checks[1], value.values()))
     if kind in (bool, int, float):
-        return isinstance(value, int | float | np.number | np.bool_)
+        return lambda value: isinstance(value, NUMBERS)
     if issubclass(kind, JsonObject):
-        return isinstance(value, dict)
-    return isinstance(value, kind)
+        return lambda value: isinstance(value, dict)
+    return lambda value: isinstance(value, kind)

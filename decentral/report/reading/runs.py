@@ -107,10 +107,20 @@ class Run:
         return default if value is None else value
 
     @cached_property
+    def _tables(self) -> dict[str, Any] | None:
+        """The content of config.toml, or None if it cannot be parsed."""
+        try:
+            return tomllib.loads(self.config)
+        except (ValueError, RecursionError):
+            return None
+
+    @cached_property
     def configured(self) -> dict[str, Any]:
         """`settings` as config.toml has them, without the values that the data have settled."""
+        if self._tables is None:
+            return {}
         try:
-            return for_comparison(flat(tomllib.loads(self.config)))
+            return for_comparison(flat(self._tables))
         except (ValueError, RecursionError):
             return {}
 
@@ -129,7 +139,7 @@ class Run:
     def name(self) -> str:
         return self.run_record.name or self.folder.name
 
-    @property
+    @cached_property
     def label(self) -> str:
         """The name of the method: `algorithm.label` if it is set, and otherwise as its paper writes it."""
         if chosen := self.settings.get("algorithm.label"):
@@ -165,10 +175,7 @@ class Run:
     @cached_property
     def built_in_method(self) -> Any:
         """The method of the `family` with the recorded parameters, or None. It supplies what run.json does not record."""
-        try:
-            table = tomllib.loads(self.config).get("algorithm", {})
-        except (ValueError, RecursionError):
-            table = {}
+        table = (self._tables or {}).get("algorithm", {})
         return marks.rebuilt(table | self.run_record.parameters | {"name": self.family})
 
     @cached_property
@@ -292,7 +299,7 @@ class Run:
     @cached_property
     def spoiled(self) -> str:
         """How the initialization of an earlier release has harmed this result, or "" if it has not."""
-        return wrong_start.notice(tomllib.loads(self.config), self.run_record) if self.settings and self.rows else ""
+        return wrong_start.notice(self._tables or {}, self.run_record) if self.settings and self.rows else ""
 
     @property
     def changed(self) -> str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
 
 import msgspec
 
@@ -48,17 +50,27 @@ class Tuned:
 
 def how_tuned(run: Run) -> Tuned:
     """Return what the study of a run says about its tuning."""
-    try:
-        content = json.loads((run.folder.parent / STUDY).read_text(encoding="utf-8"))
-        stored = msgspec.convert(content, StoredTuning)
-    except (OSError, ValueError, msgspec.ValidationError):
-        stored = StoredTuning()
+    stored = _stored_tuning(run.folder.parent / STUDY)
     if not stored.tuned_for:
         return _from_folder_name(run)
     if not run.is_tuned:
         return Tuned(stored.tuned_for)
     keys = stored.tuned_keys.get(run.settings.get("algorithm.name", ""), [])
     return Tuned(stored.tuned_for, tuple(keys), stored.tuned_trials, tuple(stored.tuned_seeds))
+
+
+def _stored_tuning(file: Path) -> StoredTuning:
+    try:
+        status = file.stat()
+        return _read_tuning(file, (status.st_ino, status.st_mtime_ns, status.st_size))
+    except (OSError, ValueError, msgspec.ValidationError):
+        return StoredTuning()
+
+
+@lru_cache(maxsize=16)
+def _read_tuning(file: Path, version: tuple[int, int, int]) -> StoredTuning:
+    """Read one `version` of a study.json once. Each run asks for it, and it may list the names of all runs."""
+    return msgspec.convert(json.loads(file.read_text(encoding="utf-8")), StoredTuning)
 
 
 def _from_folder_name(run: Run) -> Tuned:

@@ -240,11 +240,11 @@ def _used_settings(run: Run) -> dict[str, object]:
 
 def unused_keys(run: Run) -> set[str]:
     """Return the parameters that the form of a run's method does not use. They have no recorded source."""
-    record = run.run_record
-    if not record.sources:
+    sources = run.run_record.sources
+    if not sources:
         return set()
-    scalars = [key for key, value in record.parameters.items() if not isinstance(value, dict)]
-    return {f"algorithm.{key}" for key in scalars if key not in record.sources} - {*NOT_COMPARED, *IN_MARKS}
+    scalars = [key for key, value in run.run_record.parameters.items() if not isinstance(value, dict)]
+    return {f"algorithm.{key}" for key in scalars if key not in sources} - {*NOT_COMPARED, *IN_MARKS}
 
 
 def _is_in_names(key: str, together: Sequence[Group]) -> bool:

@@ -57,9 +57,10 @@ def by_run(comparison: Comparison) -> dict[str, list[Any]]:
         "why": [_why(comparison, run, arrived[run]) for run in runs],
         "reached": [arrived[run] for run in runs],
     }
+    graphs = [graph_facts(run) for run in runs]
     facts: dict[str, list[Any]] = {
         **_auto_columns(runs),
-        **{"spectral_gap" if fact == "gap" else fact: [graph_facts(run)[fact] for run in runs] for fact in GRAPH},
+        **{"spectral_gap" if fact == "gap" else fact: [graph[fact] for graph in graphs] for fact in GRAPH},
         "folder": [str(run.folder) for run in runs],
         "origin": [run.origin or None for run in runs],
         "variant": [run.variant or None for run in runs],
@@ -126,13 +127,14 @@ def _on_auto(run: Run) -> dict[str, Any]:
             *(f"estimator.{key}" for key in ESTIMATOR_KEYS.get(taken.get("estimator.name", ""), ())),
         ]
     chosen = {}
+    sources, unused = run.run_record.sources, unused_keys(run)
     for name, value in taken.items():
         given = run.settings.get(f"algorithm.{name}")
-        source = run.run_record.sources.get(name, [Source.DEFAULT])[0]
+        source = sources.get(name, [Source.DEFAULT])[0]
         is_chosen = (
             given == "auto" or (given is None and name in open_keys) or source not in (Source.GIVEN, Source.DEFAULT)
         )
-        if is_chosen and not name.startswith("compressor.") and f"algorithm.{name}" not in unused_keys(run):
+        if is_chosen and not name.startswith("compressor.") and f"algorithm.{name}" not in unused:
             chosen[name] = value
     return chosen
 
@@ -218,18 +220,23 @@ def results(
         >>> frame[["method", "reached"]].values.tolist()
         [['NIDS', True]]
     """
-    frame = frame_of(priced(read_runs(*places), network, t_g), to, at, metrics)
-    return frame.rename(columns={"seconds": "measured"}) if network else frame
+    return frame_of(read_runs(*places), to, at, metrics, network, t_g)
 
 
 def frame_of(
-    runs: Sequence[Run], to: Mapping[str, float] | None = None, at: str | None = None, metrics: Sequence[str] = ()
+    runs: Sequence[Run],
+    to: Mapping[str, float] | None = None,
+    at: str | None = None,
+    metrics: Sequence[str] = (),
+    network: str | None = None,
+    t_g: float | None = None,
 ) -> DataFrame:
     """Return the frame of `results` for these runs, and warn of the numbers that may not be what they seem."""
     pandas = need("pandas", "decentral.results", instead="read study.csv")
+    runs = priced(runs, network, t_g)
     comparison = compared(runs, to, at, metrics)
     for doubt in [*other_versions(runs), *(note.text for note in comparison.notes_of(Kind.DOUBT))]:
         warnings.warn(doubt, RunWarning, stacklevel=3)
     frame = pandas.DataFrame(by_run(comparison))
     frame.attrs["notes"] = [note.line for note in comparison.notes]
-    return frame
+    return frame.rename(columns={"seconds": "measured"}) if network else frame
