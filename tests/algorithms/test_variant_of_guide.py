@@ -1,4 +1,4 @@
-"""The variant of LT-ADMM-CC in the guide, taken from its page."""
+"""The variant of LT-ADMM-CC in the tutorial, taken from its page."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from decentral.state import rows
 from decentral.storage.records import read_run_record
 from tests.documents.examples import blocks
 
-GUIDE = Path(__file__).parents[2] / "docs/extending/algorithm.md"
+GUIDE = Path(__file__).parents[2] / "docs/tutorials/compare.md"
 CODE = next(block.code for block in blocks(GUIDE) if block.file == "damped.py")
 JOB = {"graph": "star:7", "rounds": 40, "published": True, "compressor": "quantize:4", "estimator": "saga"}
 

@@ -232,11 +232,16 @@ class Peers:
         ranks that step. They wait for each other. With `parts` or `patience` they do not, and the other ranks' gradients
         are a few steps old. A further call on the same gradients needs no messages.
 
+        If the ranks do not wait, an unusually large gradient is cut to the limit, so a label that occurs once in several
+        hundred steps counts less. A spike no larger than such a label's gradient can go undetected, and reach N times the
+        limit on N ranks. A gradient that is not finite is set to zero, with a warning, but a `GradScaler` still sees it.
+
         Args:
             parameters: The parameters whose gradients are clipped together.
             max_norm: The largest norm of the mean gradient.
             norm_type: The order of the norm, which must be 2.
-            wait: Whether to wait for the current norm even with `parts`. By default, only an infinite `max_norm` does.
+            wait: Whether to wait for the current norm even with `parts`, so that the script can skip a spike. That costs a
+                few round trips. By default, only an infinite `max_norm` waits.
 
         Returns:
             The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. It is
@@ -360,10 +365,12 @@ class Peers:
         others is left out. Training is not affected.
 
         With `exchange="mean"`, the last few steps travel compressed, which costs about one exchange of all parts.
+        Each tensor stays between its smallest and largest entry on any rank, so a bound such as positivity holds. Buffers
+        and edited weights travel uncompressed if they differ, and so does the whole model after a rank has run out of data.
 
         Args:
             stale: Whether the common model of `exchange="mean"` is good enough. It needs no messages, but lacks the last
-                few steps and recent edits. Other methods ignore this argument.
+                few steps and recent edits, and may break bounds, so do not export it. Other methods ignore this argument.
 
         Returns:
             A new model in evaluation mode. Its frozen weights share memory with the original until either is written.
@@ -512,6 +519,7 @@ class Peers:
 
         The end of `with peers:` makes this call, unless an exception has left the block. A second call does nothing.
         If only some ranks have changed their weights since the last step, as by loading the best ones, those keep them.
+        Only 32 entries of each tensor are compared, so an edit of a few can be missed.
 
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
