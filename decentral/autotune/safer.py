@@ -25,20 +25,30 @@ UNSAFE = 1.05
 """A mixing step is unsafe from this multiple of the safe one on. Taking back less would repeat the failure."""
 
 
-def safer(method: Method, facts: Facts, values: Mapping[str, Any], n: int) -> dict[str, float] | None:
+def safer(method: Method, facts: Facts | None, values: Mapping[str, Any], n: int) -> dict[str, float] | None:
     """Return the values that lie n steps back from those that have failed, or None if there are fewer steps.
 
     Each step lowers at least one value. The result has those of the `values` that may move.
 
     Args:
         method: It has "auto" for the keys that may move.
-        facts: The constants of the problem and the graph. L may be unknown.
+        facts: The constants of the problem and the graph. L may be unknown. Without any facts, as after a run, the
+            method tells nothing. Then all values move, also given ones, and the first steps halve them.
         values: Only real numbers move.
         n: 1 for the first step.
     """
-    start = {key: value for key, value in values.items() if is_auto(method, key) and isinstance(value, float)}
+    start = {key: value for key, value in values.items() if isinstance(value, float)}
+    if facts is None:
+        steps = [{key: value / 2**i for key, value in start.items()} for i in range(1, SHORT_STEPS + 1)]
+    else:
+        start = {key: value for key, value in start.items() if is_auto(method, key)}
+        steps = list(_steps_to_formulas(method, facts, start))
+    last = steps[-1]
+    keys = [STEP] if STEP in start else list(start)
+    steps += [{key: min(last[key], start[key]) / 10**i for key in keys} for i in range(1, TENFOLD_STEPS + 1)]
+
     reached = start
-    for limits in _steps(method, facts, start):
+    for limits in steps:
         lowered = {key: min(value, limits.get(key, value)) for key, value in reached.items()}
         if lowered != reached:
             reached = lowered
@@ -48,7 +58,7 @@ def safer(method: Method, facts: Facts, values: Mapping[str, Any], n: int) -> di
     return None
 
 
-def _steps(method: Method, facts: Facts, start: dict[str, float]) -> Iterator[dict[str, float]]:
+def _steps_to_formulas(method: Method, facts: Facts, start: dict[str, float]) -> Iterator[dict[str, float]]:
     """Yield the upper limits of the values in each step."""
     knows_smoothness = not math.isnan(facts.L)
     if not knows_smoothness:
@@ -74,10 +84,6 @@ def _steps(method: Method, facts: Facts, start: dict[str, float]) -> Iterator[di
         if n == last:
             limits |= {key: min(limits[key], value) for key, value in formulas.items()}
         yield limits
-
-    keys = [STEP] if STEP in start else list(start)
-    for n in range(1, TENFOLD_STEPS + 1):
-        yield {key: min(limits[key], start[key]) / 10**n for key in keys}
 
 
 def _divisors(method: Method, facts: Facts, fragile: str) -> dict[str, float]:

@@ -9,8 +9,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
+from decentral.algorithms.amplifiers import STEP, is_strong, mixing_field
 from decentral.algorithms.base import compressor_of
-from decentral.autotune.plan import is_strong, mixing_field
+from decentral.autotune.safer import safer
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values
@@ -24,8 +25,10 @@ HARMLESS_VARIANCE = 0.05
 """An unbiased compressor with at most this relative variance is not suspected at first."""
 COMPRESSORS = ("eden:2", "eden:4", "quantize:8")
 """Replacements for a compressor, from the fewest bytes to the smallest error."""
-STEP_FACTORS = (0.1, 0.01, 10.0)
-"""The multiples of a failed step size that are tried if the defaults fail too."""
+STEPS_BACK = (3, 4)
+"""The steps of `safer` that are tried. The first two are small, and there is time for only a few trials."""
+LONGER_STEPS = 10
+"""The factor of a step size that may have been too short."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +68,7 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
     additions = [
         [],
         _if_warned(SCALED_DATA, record),
-        *([*pinned, step] for step in _other_step_sizes(record)),
+        *([*pinned, step] for step in _other_step_sizes(e, record)),
         unlikely,
     ]
     found = [[change] for change in _less_mixing(e, record)]
@@ -88,9 +91,13 @@ def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
     method, _ = e.method()
     name = mixing_field(method)
     if name and is_strong(method, record.problem.d) and not record.began_again and record.cause != Cause.SLOW:
-        value = record.parameters[name]
-        for divisor in (10, 100):
-            yield Change(f"algorithm.{name}", float(f"{value / divisor:.2g}"))
+        yield from _safer_values(method, "algorithm", name, record.parameters[name])
+
+
+def _safer_values(method: Any, table: str, key: str, failed: float) -> Iterator[Change]:
+    for n in STEPS_BACK:
+        if values := safer(method, None, {key: failed}, n):
+            yield Change(f"{table}.{key}", float(f"{values[key]:.2g}"))
 
 
 def first_guess(e: Experiment, record: RunRecord) -> list[Change]:
@@ -202,12 +209,12 @@ def _optimizer(record: RunRecord) -> tuple[str, Mapping[str, Any]]:
     return "algorithm", parameters
 
 
-def _other_step_sizes(record: RunRecord) -> Iterator[Change]:
-    """Multiples of the step size that the run used."""
+def _other_step_sizes(e: Experiment, record: RunRecord) -> Iterator[Change]:
+    """Shorter step sizes than the run used, and a longer one."""
     table, parameters = _optimizer(record)
-    step = parameters.get("step_size")
-    if isinstance(step, float):
-        for factor in STEP_FACTORS:
-            if factor < 1 and record.cause == Cause.SLOW:
-                continue
-            yield Change(f"{table}.step_size", float(f"{factor * step:.2g}"))
+    step = parameters.get(STEP)
+    if not isinstance(step, float):
+        return
+    if record.cause != Cause.SLOW:
+        yield from _safer_values(e.method()[0], table, STEP, step)
+    yield Change(f"{table}.{STEP}", float(f"{LONGER_STEPS * step:.2g}"))
