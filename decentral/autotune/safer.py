@@ -1,14 +1,15 @@
 """The steps back from values that have failed. Searches, restarts, tunings and remedies all take them from `safer`.
 
-Each key has one divisor per step, which is largest for the key that amplifies the error. After a few such steps, no value
-exceeds the method's formulas. Further steps shorten the step size tenfold.
+Each key has one divisor, which is largest for the key that amplifies the error. The first steps divide by its powers, and
+they end where no value exceeds the method's formulas. Each further step shortens the step size tenfold.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any
 
 from decentral.algorithms.amplifiers import DUAL, MIXING, NEGLIGIBLE_VARIANCE, REFERENCE, STEP, fragile_key
@@ -17,10 +18,9 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method
 
-SHORT_STEPS, FRAGILE_STEPS = 3, 5
-"""The steps to the formulas, without and with a `fragile_key`. Strong compression may need a thousandth of the mixing."""
+POWERS, FRAGILE_POWERS = (1, 3), (1, 2, 3, 4, 5)
+"""The powers of the divisors, without and with a `fragile_key`. Strong compression may need a thousandth of the mixing."""
 TENFOLD_STEPS = 10
-"""The steps beyond them."""
 UNSAFE = 1.05
 """A mixing step is unsafe from this multiple of the safe one on. Taking back less would repeat the failure."""
 
@@ -33,33 +33,24 @@ def safer(method: Method, facts: Facts | None, values: Mapping[str, Any], n: int
     Args:
         method: It has "auto" for the keys that may move.
         facts: The constants of the problem and the graph. L may be unknown. Without any facts, as after a run, the
-            method tells nothing. Then all values move, also given ones, and the first steps halve them.
+            method tells nothing. Then all values move, also given ones, and their divisor is 2.
         values: Only real numbers move.
         n: 1 for the first step.
     """
     start = {key: value for key, value in values.items() if isinstance(value, float)}
     if facts is None:
-        steps = [{key: value / 2**i for key, value in start.items()} for i in range(1, SHORT_STEPS + 1)]
+        steps = [{key: value / 2**power for key, value in start.items()} for power in POWERS]
     else:
         start = {key: value for key, value in start.items() if is_auto(method, key)}
-        steps = list(_steps_to_formulas(method, facts, start))
+        steps = _steps_to_formulas(method, facts, start)
     last = steps[-1]
     keys = [STEP] if STEP in start else list(start)
-    steps += [{key: min(last[key], start[key]) / 10**i for key in keys} for i in range(1, TENFOLD_STEPS + 1)]
-
-    reached = start
-    for limits in steps:
-        lowered = {key: min(value, limits.get(key, value)) for key, value in reached.items()}
-        if lowered != reached:
-            reached = lowered
-            n -= 1
-            if n == 0:
-                return reached
-    return None
+    steps += [last | {key: last[key] / 10**power for key in keys} for power in range(1, TENFOLD_STEPS + 1)]
+    distinct = [step for before, step in pairwise([start, *steps]) if step != before]
+    return distinct[n - 1] if n <= len(distinct) else None
 
 
-def _steps_to_formulas(method: Method, facts: Facts, start: dict[str, float]) -> Iterator[dict[str, float]]:
-    """Yield the upper limits of the values in each step."""
+def _steps_to_formulas(method: Method, facts: Facts, start: dict[str, float]) -> list[dict[str, float]]:
     knows_smoothness = not math.isnan(facts.L)
     if not knows_smoothness:
         facts = facts.with_smoothness(1.0)
@@ -69,21 +60,26 @@ def _steps_to_formulas(method: Method, facts: Facts, start: dict[str, float]) ->
         formulas.pop(STEP, None)
     fragile = fragile_key(method, facts)
     divisors = _divisors(method, facts, fragile)
-    last = FRAGILE_STEPS if fragile else SHORT_STEPS
 
-    for n in range(1, last + 1):
-        limits = {key: value / divisors.get(key, 1.0) ** n for key, value in start.items()}
+    steps = []
+    for power in FRAGILE_POWERS if fragile else POWERS:
+        step = {key: value / divisors.get(key, 1.0) ** power for key, value in start.items()}
         if fragile == REFERENCE and REFERENCE in start:  # It must stay below the damping, which falls with the others.
-            others = {key: limits[key] for key in (STEP, MIXING) if key in limits}
+            others = {key: step[key] for key in (STEP, MIXING) if key in step}
             stable = Formulas(replace(method, **others), facts).tuned().reference_step
-            limits[REFERENCE] = min(stable, start[REFERENCE]) / divisors[REFERENCE] ** n
+            step[REFERENCE] = min(stable, start[REFERENCE]) / divisors[REFERENCE] ** power
         elif fragile and STEP in formulas:  # Only the gradient steps damp the errors.
-            limits[STEP] = max(limits[STEP], formulas[STEP])
+            step[STEP] = max(step[STEP], min(formulas[STEP], start[STEP]))
         elif not fragile and MIXING in start:
-            limits = _without_over_relaxation(replace(tuned, **start), facts, start, limits, n)
-        if n == last:
-            limits |= {key: min(limits[key], value) for key, value in formulas.items()}
-        yield limits
+            step = _without_over_relaxation(replace(tuned, **start), facts, start, step, is_first=not steps)
+        steps.append(step)
+
+    excessive = {key: value for key, value in formulas.items() if step[key] > value}
+    if fragile:  # The formulas may mix too much.
+        steps[-1] = step | excessive
+    elif excessive:
+        steps.append(step | formulas)
+    return steps
 
 
 def _divisors(method: Method, facts: Facts, fragile: str) -> dict[str, float]:
@@ -98,12 +94,12 @@ def _divisors(method: Method, facts: Facts, fragile: str) -> dict[str, float]:
 
 
 def _without_over_relaxation(
-    failed: Method, facts: Facts, start: dict[str, float], limits: dict[str, float], n: int
+    failed: Method, facts: Facts, start: dict[str, float], step: dict[str, float], is_first: bool
 ) -> dict[str, float]:
     """Lower the mixing step to 1. A safe over-relaxation stays at first: on a dense graph it allows a much larger step size."""
     safe = failed.safe_mixing_step(facts)
-    if n > 1 or safe is None:
-        return limits | {MIXING: min(limits[MIXING], 1.0)}
+    if not is_first or safe is None:
+        return step | {MIXING: min(step[MIXING], 1.0)}
     if start[MIXING] > UNSAFE * safe:  # That alone explains the failure.
-        return {MIXING: safe}
-    return limits | {MIXING: min(limits[MIXING], safe)}
+        return start | {MIXING: safe}
+    return step | {MIXING: min(step[MIXING], safe)}

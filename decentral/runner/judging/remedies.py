@@ -25,8 +25,8 @@ HARMLESS_VARIANCE = 0.05
 """An unbiased compressor with at most this relative variance is not suspected at first."""
 COMPRESSORS = ("eden:2", "eden:4", "quantize:8")
 """Replacements for a compressor, from the fewest bytes to the smallest error."""
-STEPS_BACK = (3, 4)
-"""The steps of `safer` that are tried. The first two are small, and there is time for only a few trials."""
+STEPS_BACK = (2, 3)
+"""The steps of `safer` that are tried. The first is small, and there is time for only a few trials."""
 LONGER_STEPS = 10
 """The factor of a step size that may have been too short."""
 
