@@ -164,8 +164,10 @@ def final_bits(outcome):
 
 
 def test_the_survivors_of_a_fault_begin_a_new_history(no_search, tmp_path):
-    outcome = run(tmp_path, faults=[{"round": 17, "agents": [2]}])
-    assert outcome.status == "target"
+    faults = [{"round": 17, "agents": [2]}]
+    plain, extrapolated = (run(tmp_path, faults=faults, extrapolate=value) for value in (False, True))
+    assert plain.status == extrapolated.status == "target"
+    assert extrapolated.rounds < 0.7 * plain.rounds
 
 
 @pytest.mark.mpi
