@@ -91,7 +91,6 @@ setup(
         "scipy>=1.12",
         "msgspec>=0.22",
         "narwhals>=2.0",
-        "pooch>=1.8",
         "rich>=13",
         "shtab>=1.14",
         "threadpoolctl>=3",

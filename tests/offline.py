@@ -10,8 +10,6 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-import requests
-
 VARIABLE = "DECENTRAL_DATA_SOURCE"
 
 
@@ -28,7 +26,7 @@ def without_publishers(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def install() -> None:
-    """Choose the package index, also for processes with an environment of their own, and let urllib and requests open local URLs only."""
+    """Choose the package index, also for processes with an environment of their own, and let urllib open local URLs only."""
     os.environ[VARIABLE] = "index"
     open_url, start = urllib.request.OpenerDirector.open, subprocess.Popen.__init__
 
@@ -38,13 +36,6 @@ def install() -> None:
         assert is_local(url), f"a test must not open {url}"
         return open_url(self, fullurl, *arguments, **options)
 
-    send = requests.Session.send
-
-    @functools.wraps(send)
-    def send_local(self: Any, request: Any, **options: Any) -> Any:
-        assert is_local(request.url), f"a test must not open {request.url}"
-        return send(self, request, **options)
-
     @functools.wraps(start)
     def start_offline(self: Any, *arguments: Any, env: Mapping[str, str] | None = None, **options: Any) -> None:
         given = os.environ if env is None else env
@@ -52,5 +43,4 @@ def install() -> None:
         start(self, *arguments, env=env if safe == dict(given) else safe, **options)
 
     urllib.request.OpenerDirector.open = open_local  # type: ignore[method-assign]
-    requests.Session.send = send_local  # type: ignore[method-assign]
     subprocess.Popen.__init__ = start_offline  # type: ignore[method-assign]

@@ -1,12 +1,17 @@
-"""One file from a web server, with pooch. Proxies and trusted certificates come from the environment."""
+"""One file from a web server. Proxies and trusted certificates come from the environment, and no login is sent."""
 
 from __future__ import annotations
 
 import ssl
+import string
 import time
+from collections.abc import Iterator
 from http import HTTPStatus
+from http.client import HTTPException, HTTPResponse
 from pathlib import Path
-from typing import IO
+from urllib.error import HTTPError, URLError
+from urllib.parse import quote
+from urllib.request import Request, build_opener
 
 from decentral import logs
 from decentral.errors import DataError, UnreachableError
@@ -19,12 +24,18 @@ PROGRESS = 5.0
 """Seconds between progress messages."""
 RETRIES = 2
 """How often an interrupted download restarts."""
+PAUSE = 1.0
+"""Seconds before a restart."""
 MISSING = (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN)  # S3 answers 403 for a missing file
-HEADERS = {"User-Agent": "decentral", "Accept-Encoding": "identity"}
+HEADERS = {"User-Agent": "decentral"}
 
 
 class MissingFileError(UnreachableError):
     """The server responds, but does not serve this file."""
+
+
+class _InterruptedError(Exception):
+    """The server has begun to send the file. Only this is retried, because otherwise another source may be faster."""
 
 
 def transfer(url: str, target: Path, largest: int) -> None:
@@ -35,35 +46,14 @@ def transfer(url: str, target: Path, largest: int) -> None:
         DataError: It is too large.
         OSError: `target` cannot be written.
     """
-    import pooch
-    import requests
-
-    certificates = ssl.get_default_verify_paths().cafile or True
-    responses: list[requests.Response] = []  # pooch leaves the connection of a failed download open.
-    hooks = {"response": lambda response, **_: responses.append(response)}
-    get = pooch.HTTPDownloader(chunk_size=1 << 16, timeout=SILENCE, headers=HEADERS, verify=certificates, hooks=hooks)
-
-    def attempt(address: str, temporary: str, owner: pooch.Pooch) -> None:
+    for restarts in range(1 + RETRIES):
         try:
-            with Path(temporary).open("wb") as file:
-                get(address, _CheckedFile(file, url, largest), owner)
-        except requests.exceptions.ChunkedEncodingError:  # Only this is retried, because another source may be faster.
-            raise
-        except (requests.RequestException, ValueError) as error:
-            raise _unreachable(url, error) from error
-
-    files = pooch.Pooch(target.parent, "", {target.name: None}, {target.name: url}, retry_if_failed=RETRIES)
-    logger = pooch.get_logger()
-    level = logger.level
-    logger.setLevel("WARNING")
-    try:
-        files.fetch(target.name, downloader=attempt)
-    except requests.RequestException as error:
-        raise UnreachableError(f"{url} broke off in each of {1 + RETRIES} attempts") from error
-    finally:
-        logger.setLevel(level)
-        for response in responses:
-            response.close()
+            return _download(url, target, largest)
+        except _InterruptedError as error:
+            if restarts == RETRIES:
+                raise UnreachableError(f"{url} broke off in each of {1 + RETRIES} attempts ({error})") from error
+            log.info(f"{target.name} broke off ({error}); restarting")
+            time.sleep(PAUSE)
 
 
 def is_web_page(start: bytes) -> bool:
@@ -71,39 +61,52 @@ def is_web_page(start: bytes) -> bool:
     return start.removeprefix(b"\xef\xbb\xbf").lstrip().startswith(b"<")
 
 
-class _CheckedFile:
-    """Takes the blocks of a download. It logs the progress, and refuses a web page or too many bytes."""
-
-    def __init__(self, file: IO[bytes], url: str, largest: int):
-        self.file, self.url, self.largest = file, url, largest
-        self.reported = time.monotonic()
-
-    def write(self, block: bytes) -> None:
-        if not self.file.tell() and is_web_page(block):
-            raise MissingFileError(f"{self.url} gives a web page instead of the file")
-        if self.file.tell() + len(block) > self.largest:
-            raise DataError(
-                f"{self.url} is refused: it has more than {self.largest / 1e6:.0f} MB, too large for this data set"
-            )
-        self.file.write(block)
-        if time.monotonic() - self.reported >= PROGRESS:
-            self.reported = time.monotonic()
-            log.info(f"{self.url.rpartition('/')[2]}: {self.file.tell() / 1e6:.1f} MB")
-
-    def flush(self) -> None:
-        self.file.flush()
+def _download(url: str, target: Path, largest: int) -> None:
+    reported = time.monotonic()
+    with _open(url) as response, target.open("wb") as file:
+        for block in _blocks(response):
+            if not file.tell() and is_web_page(block):
+                raise MissingFileError(f"{url} gives a web page instead of the file")
+            if file.tell() + len(block) > largest:
+                raise DataError(
+                    f"{url} is refused: it has more than {largest / 1e6:.0f} MB, too large for this data set"
+                )
+            file.write(block)
+            if time.monotonic() - reported >= PROGRESS:
+                reported = time.monotonic()
+                log.info(f"{target.name}: {file.tell() / 1e6:.1f} MB")
 
 
-def _unreachable(url: str, error: Exception) -> UnreachableError:
-    """Name the status of a response, or else the first cause of an error."""
-    response = getattr(error, "response", None)
-    if response is not None and not response.ok:
-        kind = MissingFileError if response.status_code in MISSING else UnreachableError
-        return kind(f"{url} gives HTTP {response.status_code} ({response.reason})")
-    cause: BaseException = error
-    while earlier := cause.__cause__ or cause.__context__:
-        cause = earlier
-    reason = " ".join(str(getattr(cause, "strerror", None) or cause).split())
+def _open(url: str) -> HTTPResponse:
+    try:
+        request = Request(quote(url, safe=string.punctuation), headers=HEADERS)
+        response: HTTPResponse = build_opener().open(
+            request, timeout=SILENCE
+        )  # `urlopen` would keep the first proxies.
+    except HTTPError as error:
+        error.close()
+        kind = MissingFileError if error.code in MISSING else UnreachableError
+        raise kind(f"{url} gives HTTP {error.code} ({_reason(error)})") from error
+    except (OSError, HTTPException, ValueError) as error:
+        raise UnreachableError(f"{url} cannot be reached ({_reason(error)})") from error
+    return response
+
+
+def _blocks(response: HTTPResponse) -> Iterator[bytes]:
+    try:
+        while block := response.read(1 << 16):
+            yield block
+    except (OSError, HTTPException) as error:
+        raise _InterruptedError(_reason(error)) from error
+    if response.length:  # `read` takes a closed connection for the end.
+        raise _InterruptedError(f"the last {response.length:,} bytes are missing")
+
+
+def _reason(error: Exception) -> str:
+    cause = error.reason if isinstance(error, URLError) else error
     if isinstance(cause, ssl.SSLCertVerificationError):
-        reason = f"its certificate is not trusted: {cause.verify_message}; SSL_CERT_FILE names the trusted ones"
-    return UnreachableError(f"{url} cannot be reached ({reason})")
+        return (
+            f"its certificate is not trusted: {cause.verify_message}; "
+            "SSL_CERT_FILE or SSL_CERT_DIR names the trusted ones"
+        )
+    return " ".join(str(getattr(cause, "strerror", None) or cause).split())

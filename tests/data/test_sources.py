@@ -7,9 +7,12 @@ import errno
 import gzip
 import io
 import os
+import socket
+import ssl
 import subprocess
 import sys
 import tarfile
+import threading
 import urllib.request
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +21,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import requests
 from msgspec.structs import replace
 
 from decentral.data import decoders, fetch, load, store, transfer
@@ -136,7 +138,7 @@ FAULTS: dict[str, tuple[Any, bool]] = {
     "web page": (b"\n<!DOCTYPE html><title>Log in</title>", True),
     "broke off": (lambda handler: handler.reply(TEXT[:5], {"Content-Length": 99}), True),
     "cannot be reached": (lambda handler: None, True),
-    "30 redirects": (lambda handler: handler.reply(b"", {"Location": "/tiny.bz2"}, 302), True),
+    "infinite loop": (lambda handler: handler.reply(b"", {"Location": "/tiny.bz2"}, 302), True),
     "too large for this data set": (lambda handler: handler.reply(b"1" * 2_000_000, {}), False),
     "has more than 1 MB": (gzip.compress(b"1" * 2_000_000), False),
     "incomplete or damaged": (bz2.compress(TEXT)[:-9], False),
@@ -187,12 +189,76 @@ def test_redirect_and_progress(site: Site, monkeypatch: pytest.MonkeyPatch) -> N
     assert "tiny.bz2: 0.0 MB" in logged
 
 
-def test_a_download_that_breaks_off_begins_again(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    lengths = [5, 9, len(TEXT)]
-    site.files["/tiny.bz2"] = lambda handler: handler.reply(TEXT[: lengths.pop(0)], {"Content-Length": len(TEXT)})
-    monkeypatch.setattr("time.sleep", lambda seconds: None)
+def stall(handler: Any) -> None:
+    handler.reply(TEXT[:5], {"Content-Length": len(TEXT)})
+    handler.rfile.read(1)
+
+
+INTERRUPTIONS = {
+    "timed out": stall,
+    "the last 23 bytes are missing": lambda handler: handler.reply(TEXT[:5], {"Content-Length": len(TEXT)}),
+    "IncompleteRead": lambda handler: handler.reply(b"5\r\n+1 1:\r\n", {"Transfer-Encoding": "chunked"}),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cause", INTERRUPTIONS)
+def test_an_interrupted_download_restarts_twice(cause: str, site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    answers = [INTERRUPTIONS[cause]] * 5 + [lambda handler: handler.reply(TEXT, {})]
+    site.files["/tiny.bz2"] = lambda handler: answers.pop(0)(handler)
+    monkeypatch.setattr(transfer, "SILENCE", 0.3)
+    monkeypatch.setattr(transfer, "PAUSE", 0)
+    with pytest.raises(UnreachableError, match=f"each of 3 attempts .{cause}"):
+        fetch("tiny", source="publisher")
     assert_obtained(BITS, SIGNS)
-    assert not lengths
+    assert not answers
+
+
+def test_a_failure_is_not_blamed_on_the_exception_of_the_caller(site: Site) -> None:
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        try:
+            raise KeyError("of the caller")
+        except KeyError:
+            with pytest.raises(UnreachableError, match="refused"):
+                fetch("tiny", source=f"http://127.0.0.1:{deaf.getsockname()[1]}/")
+
+
+def test_no_login_is_sent(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (netrc,) = write(tmp_path, {".netrc": b"default login made-up password made-up\n"})
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("NETRC", str(netrc))
+    logins = []
+
+    def answer(handler: Any) -> None:
+        logins.append(handler.headers["Authorization"])
+        handler.reply(TEXT, {"Location": "/moved"}, 200 if handler.path == "/moved" else 302)
+
+    site.files = {"/tiny.bz2": answer, "/moved": answer}
+    assert_obtained(BITS, SIGNS)
+    assert logins == [None, None]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("variable", "trusted"), [("SSL_CERT_DIR", "trusted"), ("SSL_CERT_FILE", "trusted/own.pem")])
+def test_trusted_certificates(variable: str, trusted: str, site: Site, tmp_path: Path, monkeypatch: Any) -> None:
+    (tmp_path / "trusted").mkdir()
+    request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=mirror -addext subjectAltName=IP:127.0.0.1"
+    for arguments in f"{request} -keyout key.pem -out trusted/own.pem", "rehash trusted":
+        subprocess.run(["openssl", *arguments.split()], cwd=tmp_path, check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "trusted/own.pem", tmp_path / "key.pem")
+    with Site() as mirror:
+        mirror.files, url = site.files, mirror.url.replace("http", "https")
+        mirror.socket = context.wrap_socket(mirror.socket, server_side=True)
+        threading.Thread(target=mirror.serve_forever, args=(0.005,), daemon=True).start()
+        try:
+            with pytest.raises(UnreachableError, match=f"not trusted.*{variable}"):
+                fetch("tiny", source=url)
+            monkeypatch.setenv(variable, str(tmp_path / trusted))
+            assert_obtained(BITS, SIGNS, source=url)
+        finally:
+            mirror.shutdown()
 
 
 def test_the_other_address_of_a_publisher_is_tried(site: Site) -> None:
@@ -296,7 +362,7 @@ def test_command_takes_a_downloaded_file(site: Site, tmp_path: Path, command: An
 
 
 def test_tests_stay_on_this_machine() -> None:
-    assert hasattr(urllib.request.OpenerDirector.open, "__wrapped__") and hasattr(requests.Session.send, "__wrapped__")
+    assert hasattr(urllib.request.OpenerDirector.open, "__wrapped__")
     assert not any(guard.is_local(recipe.publisher.url) for recipe in RECIPES.values() if recipe.publisher)
     program = f"import os; print(os.environ['{VARIABLE}'])"
     assert subprocess.check_output([sys.executable, "-Sc", program], env={}, text=True) == "index\n"
