@@ -42,7 +42,7 @@ _MODULES = {
 _PACKAGES = ("algorithms", "compressors", "data", "estimators", "linear_model", "problems", "report", "torch")
 
 if launcher.launched() > 1:
-    import_module("decentral.transport.finalization").abort_after_error()
+    import_module("decentral.transport.finalization").watch_exit()
 
 if TYPE_CHECKING:
     from decentral import algorithms, compressors, data, estimators, linear_model, problems, report, torch  # noqa: F401

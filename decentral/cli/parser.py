@@ -19,6 +19,7 @@ from decentral.cli import commands, comparing, help_text, reporting
 from decentral.cli.arguments import Parser
 from decentral.errors import DecentralError, LaunchError
 from decentral.launcher import launched_rank, refuse_torchrun
+from decentral.launcher.exits import end_job_of_hydra
 
 NAMESPACES = ("topologies", "weights", "algorithms", "compressors", "estimators", "problems", "data", "metrics")
 
@@ -47,6 +48,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(f"decentral: {error}", file=sys.stderr, flush=True)
         else:
             time.sleep(1)  # let rank 0 print: the launcher kills all ranks when one exits with an error
+        if isinstance(error, LaunchError):
+            end_job_of_hydra(2)
         return 2
     except MemoryError as error:  # the estimate was too low
         print(f"decentral: out of memory: {str(error) or 'cannot allocate an array'}", file=sys.stderr, flush=True)

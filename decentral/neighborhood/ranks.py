@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import os
 import signal
 import sys
@@ -19,7 +18,7 @@ import numpy as np
 from decentral import errors, host, kernels, launcher, logs
 from decentral._version import __version__
 from decentral.errors import ConfigError, DecentralError, DivergedError, counted, install_command, rebuild_mpi4py
-from decentral.launcher import launched_rank, survivable
+from decentral.launcher import exits, launched_rank, survivable
 from decentral.neighborhood import InProcess, Neighborhood, launched
 from decentral.state import Array
 from decentral.transport import collectives, finalization, serialization
@@ -441,32 +440,10 @@ def version() -> str:
     return __version__
 
 
-@cache
 def fail_together() -> None:
-    """Make an uncaught exception abort all ranks, which would otherwise wait for the failed one.
-
-    Ranks other than 0 pause first, so that an error on all ranks is printed only once.
-    """
-    before = sys.excepthook
-
-    def end(kind: type[BaseException], error: BaseException, trace: Any) -> None:
-        if finalization.is_finalized():  # No rank waits for this one.
-            before(kind, error, trace)
-            return
-        if isinstance(sys.stderr, io.StringIO):  # The hook of torch.distributed would print it only after this returns.
-            sys.stderr = sys.__stderr__
-        if launched_rank():
-            time.sleep(1)
-        if issubclass(
-            kind, (errors.ConfigError, errors.GraphError, errors.ProblemError, errors.DataError, errors.EstimatorError)
-        ):
-            watch.end(f"decentral: {error}", status=2)
-        if issubclass(kind, DecentralError):
-            watch.end(f"decentral: {error}")
-        before(kind, error, trace)
-        watch.end(f"decentral: rank {launched_rank()} failed, which ends all ranks")
-
-    sys.excepthook = end
+    """Make an uncaught exception abort all ranks at once. An orderly exit of the failed one would wait for the others."""
+    exits.rank, exits.abort = launched_rank(), watch.end
+    exits.install_hook()
 
 
 @contextmanager

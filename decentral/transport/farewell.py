@@ -13,11 +13,15 @@ import numpy as np
 from mpi4py import MPI
 
 from decentral.state import Array
+from decentral.transport import departures
+from decentral.transport.progress import rest
 from decentral.transport.tags import Tag
-from decentral.transport.watchdog import Watchdog
+from decentral.transport.watchdog import Watchdog, watch
 
 LAST_WAIT = 0.2
 """Seconds that the end of MPI waits for notices. Some libraries warn of a message that arrives after its receive has ended."""
+LOOK_EVERY = 2.0
+"""Seconds between two questions to the name service."""
 _awaited: list[MPI.Request] = []
 """The receives of notices from ranks that have not left yet. Without one, a notice could reach the next communicator."""
 
@@ -50,6 +54,27 @@ def lasting_buffer(count: int) -> Array:
     return np.frombuffer(memory, np.int32)
 
 
+def meet_first(comm: Any) -> None:
+    """Like `Farewell.meet`, on a communicator that has no private duplicate yet. This call is COLLECTIVE."""
+    (previous,) = MPI.Group.Translate_ranks(comm.group, [(comm.rank - 1) % comm.size], MPI.COMM_WORLD.group)
+    arrival = comm.Ibarrier()
+    begun = looked = time.monotonic()
+    while not arrival.Test():
+        rest(time.monotonic() - begun)
+        if time.monotonic() - looked < LOOK_EVERY:
+            continue
+        looked = time.monotonic()
+        if departures.has_left(previous):
+            watch.end(_has_left(previous, MPI.COMM_WORLD.rank))
+
+
+def _has_left(gone: int, waiting: int) -> str:
+    return (
+        f"decentral: rank {gone} has left the script, but rank {waiting} waits for it at the start of a run: "
+        "let all ranks make the same calls"
+    )
+
+
 class Farewell:
     """The notices of one private communicator, which `watch` watches. Creating it is COLLECTIVE."""
 
@@ -74,10 +99,7 @@ class Farewell:
         while barrier:
             if not self._notice and self._meetings_of_previous[0] < self._meetings[0]:
                 names = self._watch.names
-                self._watch.end(
-                    f"decentral: rank {names[self._previous]} has left the script, but rank {names[self._comm.rank]} "
-                    "waits for it at the start of a run: let all ranks make the same calls"
-                )
+                self._watch.end(_has_left(names[self._previous], names[self._comm.rank]))
             MPI.Request.Waitany([barrier, self._notice])
 
     def leave(self) -> None:

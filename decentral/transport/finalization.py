@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from decentral import launcher
 from decentral.errors import ConfigError
+from decentral.launcher import exits
 
 _pending: list[Cleanup] = []
 is_explicit = False
@@ -37,25 +38,48 @@ def on_finalize(*_attribute: object) -> None:
     """Run the pending cleanups, the newest first, as `atexit` would."""
     global is_explicit
     is_explicit = True
+    exits.rank = None
     while _pending:
         _pending[-1].run()
 
 
-def abort_after_error() -> None:
-    """Make an uncaught error end the job, also before the first run. Otherwise MPI_Finalize would wait for the other ranks."""
+def watch_finalize() -> None:
+    """Call `on_finalize` in MPI_Finalize, which first deletes the attributes of MPI_COMM_SELF, while all of MPI still works."""
+    mpi = sys.modules["mpi4py.MPI"]
+    mpi.COMM_SELF.Set_attr(mpi.Comm.Create_keyval(delete_fn=on_finalize), True)
+
+
+def watch_exit() -> None:
+    """Keep the other ranks from waiting for this one, if it leaves before decentral has begun to use MPI."""
     rank_pid = os.getpid()
 
-    def at_exit() -> None:
-        if os.getpid() == rank_pid and not is_watched and (status := launcher.exit_status()):
-            set_abort_status(status)
+    def leave() -> None:
+        if os.getpid() != rank_pid or is_watched:
+            return
+        if (status := exits.exit_status()) and not is_explicit:
+            set_abort_status(status)  # MPI_Finalize would wait for the other ranks.
+            exits.end_job_of_hydra(status)
+        elif _is_running():
+            from decentral.transport import departures
 
-    atexit.register(at_exit)
+            departures.announce()
+
+    exits.rank = launcher.launched_rank()
+    exits.install_hook()
+    Cleanup(leave)
+    if _is_running():
+        watch_finalize()
 
 
 def set_abort_status(status: int) -> None:
     """Have mpi4py abort the job at exit with this status, if this process has started MPI. 0 withdraws that."""
     if mpi := sys.modules.get("mpi4py.MPI"):
         mpi._set_abort_status(status)  # The public `mpi4py.run.set_abort_status` ignores 0.
+
+
+def _is_running() -> bool:
+    mpi = sys.modules.get("mpi4py.MPI")
+    return mpi is not None and mpi.Is_initialized() and not mpi.Is_finalized()
 
 
 def is_finalized() -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from decentral.transport.farewell import Farewell, finish_later, lasting_buffer
+from decentral.transport.farewell import Farewell, finish_later, lasting_buffer, meet_first
 from decentral.transport.finalization import Cleanup
 from decentral.transport.host_names import HostNames
 from decentral.transport.mpi import MPI, THREADS, Watched, check_thread
@@ -15,6 +15,7 @@ class Group:
     """What all runs on a communicator share, until the script frees it or MPI ends. Creating it is COLLECTIVE."""
 
     def __init__(self, comm: MPI.Comm):
+        meet_first(comm)
         self.duplicate = comm.Dup()
         self.duplicate.Set_errhandler(MPI.ERRORS_RETURN)
         self.watch = Watchdog()

@@ -28,8 +28,8 @@ with warnings.catch_warnings():  # `world` reports a launcher of another MPI lib
 from decentral.errors import TransportError, rebuild_mpi4py
 from decentral.kernels.cuda_aware import supports_cuda
 from decentral.state import Array
-from decentral.transport import collectives, finalization, fragments, overhead
-from decentral.transport.farewell import Farewell, end_receives
+from decentral.transport import collectives, departures, finalization, fragments, overhead
+from decentral.transport.farewell import Farewell, end_receives, meet_first
 from decentral.transport.host_names import HostNames
 from decentral.transport.progress import progress
 from decentral.transport.roll_call import call_roll
@@ -81,6 +81,9 @@ def watch_world(has_just_started: bool = False) -> None:
     if _private_world:
         return
     comm: MPI.Comm = MPI.COMM_WORLD
+    if SURVIVES and not has_just_started:
+        with suppress(MPI.Exception):  # The next collective call deals with a dead rank.
+            meet_first(comm)
     if has_just_started or SURVIVES:
         call_roll(comm)
     if not SURVIVES:
@@ -95,6 +98,7 @@ def _duplicate_world(has_just_started: bool) -> MPI.Comm:
     if has_just_started:
         waiting = watch("for MPI to start")
     with waiting:
+        meet_first(MPI.COMM_WORLD)
         duplicate = MPI.COMM_WORLD.Dup()
         duplicate.Set_errhandler(MPI.ERRORS_RETURN)
         watch.use(duplicate)
@@ -108,7 +112,11 @@ def _leave() -> None:
     """Stop the watchdog. A script that is known to have failed then aborts the job, as under `python -m mpi4py`."""
     watch.stop()
     end_receives()
-    if watch.barrier_at_exit or finalization.is_explicit or SURVIVES or MPI.COMM_WORLD.size == 1:
+    if watch.barrier_at_exit or SURVIVES or MPI.COMM_WORLD.size == 1:
+        return
+    if not launcher.exit_status():
+        departures.announce()
+    if finalization.is_explicit:
         return
     if finalization.patience is not None:  # MPI_Finalize waits for the others, and the alarm ends that.
         finalization.set_abort_status(0)
@@ -145,8 +153,7 @@ def _begin() -> str:
     watch.use(MPI.COMM_WORLD)
     if starts_mpi:
         watch_world(has_just_started=True)
-    # MPI_Finalize first deletes the attributes of MPI_COMM_SELF, while all of MPI still works.
-    MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=finalization.on_finalize), True)
+    finalization.watch_finalize()
     finalization.Cleanup(_leave)
     finalization.is_watched = True
     if granted == "multiple":

@@ -25,11 +25,12 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral.launcher import launched_here, launched_rank, survivable
+from decentral.launcher.exits import HYDRA_PROXY
 from decentral.transport.host_names import HostNames
 from decentral.transport.liveness import STEPS, WAITS, WORKS, Liveness, local_work, silence_of_outage
 from decentral.transport.status import Event, Status, report_of_script
@@ -41,6 +42,8 @@ GRACE_FACTOR = 10
 
 START = 10
 """After this many seconds, the launcher is assumed to have started all ranks of a host."""
+DAEMONS = ("prterun", "prted", "orterun", "orted", "mpirun", "mpiexec", HYDRA_PROXY)
+"""The names of the processes whose children are the ranks of a host."""
 TURN = 3
 """Waiting ranks give the lowest of them this many seconds to report a timeout, because aborting is slow on a busy host."""
 
@@ -246,13 +249,17 @@ class Watchdog(threading.Thread):
         turn = START + launched_rank() % max(launched_here(), 1)
         if spent < min(self.limit, turn):
             return
-        beside = _ranks_on_this_host()
-        if survivable() and spent > turn and len(beside) < launched_here():  # Otherwise the launcher aborts the job.
+        if (
+            spent > turn and _has_lost_local_rank()
+        ):  # A launcher ignores an exit with status 0, or with fault tolerance.
+            remedy = "run it again" if survivable() else "let all ranks make the same calls"
             self.end(
-                f"decentral: a rank on {here} died before MPI had started, and MPI does not start without it: run it again"
+                f"decentral: a rank on {here} has left the script or died before MPI had started, and MPI does not start "
+                f"without it: {remedy}"
             )
         if spent < self.limit:
             return
+        beside = _ranks_on_this_host()
         if stopped := [rank for rank, halted in beside.items() if halted]:
             if min(beside.keys() - stopped) != launched_rank():
                 time.sleep(TURN)  # The lowest waiting rank reports first.
@@ -368,16 +375,42 @@ def _place(where: str | int) -> str:
     return where if isinstance(where, str) else f"in round {where}"
 
 
-def _ranks_on_this_host() -> dict[int, bool]:
-    """Map each rank that the launcher started on this host to whether it is stopped. Without /proc the map is empty."""
+class _Process(NamedTuple):
+    name: str
+    state: str
+    parent: int
+
+
+def _processes() -> dict[int, _Process]:
+    """Return the processes of this host by their IDs. Without /proc there are none."""
     found = {}
     for folder in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # The process has just ended.
-            state, parent = (folder / "stat").read_text().rpartition(")")[2].split()[:2]
-            if int(parent) == os.getppid():
-                variables = (folder / "environ").read_text(errors="replace").split("\0")
-                found[launched_rank(dict(v.split("=", 1) for v in variables if "=" in v))] = state in "Tt"
+            start, _, fields = (folder / "stat").read_text(errors="replace").rpartition(")")
+            state, parent = fields.split()[:2]
+            found[int(folder.name)] = _Process(start.partition("(")[2], state, int(parent))
     return found
+
+
+def _ranks_on_this_host() -> dict[int, bool]:
+    """Map each rank that the launcher started on this host to whether it is stopped."""
+    found = {}
+    for pid, process in _processes().items():
+        if process.parent == os.getppid():
+            with suppress(OSError):
+                variables = Path(f"/proc/{pid}/environ").read_text(errors="replace").split("\0")
+                found[launched_rank(dict(v.split("=", 1) for v in variables if "=" in v))] = process.state in "Tt"
+    return found
+
+
+def _has_lost_local_rank() -> bool:
+    """Return whether the launcher has fewer children than ranks on this host. Each child may be a shell that starts its rank."""
+    processes = _processes()
+    ancestor = os.getppid()
+    while ancestor in processes and processes[ancestor].name not in DAEMONS:
+        ancestor = processes[ancestor].parent
+    living = sum(process.parent == ancestor and process.state != "Z" for process in processes.values())
+    return ancestor in processes and living < launched_here()
 
 
 watch = Watchdog()

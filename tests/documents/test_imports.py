@@ -24,7 +24,7 @@ FILES = {
     for path in (ROOT / folder).rglob("*.py")
 }
 HOMES = {
-    "mpi4py": {"decentral.transport.mpi", "decentral.transport.farewell"},
+    "mpi4py": {"decentral.transport.mpi", "decentral.transport.farewell", "decentral.transport.departures"},
     "torch": {"decentral.networks", "decentral.torch"},
     "greenlet": {"decentral.torch"},
     "cupy": {"decentral.kernels.gpu"},

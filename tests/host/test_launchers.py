@@ -121,7 +121,7 @@ def test_torchrun_gets_one_message(name: str, config: Path, command: Command, mo
     ],
 )
 def test_a_script_is_refused_without_a_traceback(given: str, message: str) -> None:
-    script = "import decentral.neighborhood.ranks as r; r.launcher.REPORT_SECONDS = 0; r.Ranks.start()"
+    script = "import decentral.neighborhood.ranks as r; r.exits.REPORT_SECONDS = 0; r.Ranks.start()"
     env = environment() | variables(given) | {"OMPI_MCA_pml": "ob1", "OMPI_MCA_btl": "self"}
     done = subprocess.run([sys.executable, "-c", script], env=env, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2 and message in done.stderr and "Traceback" not in done.stderr

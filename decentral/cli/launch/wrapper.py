@@ -2,7 +2,7 @@
 
 Python does not tell `atexit` functions the exit status, but a rank that ends with an error must end the other ranks.
 
-This file is started by its path and imports decentral only after the program has done so. The program therefore still decides what
+This file is started by its path and imports decentral only after the program has ended. The program therefore still decides what
 is imported first, and from where.
 """
 
@@ -13,6 +13,9 @@ import zipimport
 from importlib.machinery import BuiltinImporter, SourceFileLoader
 from types import ModuleType, TracebackType
 
+ROOT = os.path.abspath(os.path.join(__file__, "../../../.."))
+OWN_PATH = [*(folder for folder in sys.path if folder != os.path.dirname(__file__)), ROOT]
+"""Where decentral and the standard library are, without the modules of the program."""
 INTERRUPTED = 130
 """The status that a shell reports after a KeyboardInterrupt."""
 
@@ -52,6 +55,8 @@ def _run_code(code: str) -> None:
 def _run_script(script: str) -> None:
     file = os.path.join(os.getcwd(), script)
     source = _source(file)
+    if not os.path.exists(file):  # Python says so. The file may be missing on this host alone.
+        sys.exit(os.spawnv(os.P_WAIT, sys.executable, sys.orig_argv))
     if source is None:  # Python runs it, or says why it cannot
         os.execv(sys.executable, sys.orig_argv)
     namespace = _new_main(os.path.dirname(os.path.realpath(file)))
@@ -92,13 +97,22 @@ def _new_main(folder: str) -> dict[str, object]:
 
 
 def _note_exit(code: object) -> None:
-    if "decentral" not in sys.modules:
-        return
+    if "decentral" not in sys.modules:  # The other ranks may wait for one that has left before its imports.
+        _import_decentral()
     try:
         from decentral.launcher import note_exit
     except ImportError:  # the program uses another release, or has a module of this name
         return
     note_exit(code)
+
+
+def _import_decentral() -> None:
+    before = sys.path
+    sys.path = OWN_PATH
+    try:
+        import decentral.launcher  # noqa: F401
+    finally:
+        sys.path = before
 
 
 def _exit_code(error: BaseException) -> object:

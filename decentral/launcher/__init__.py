@@ -9,10 +9,14 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache
-from typing import Any, NamedTuple, NoReturn
+from typing import NamedTuple, NoReturn
 
-REPORT_SECONDS = 3.0
-"""Seconds that a failing process waits for the one that prints the error, because a launcher ends all when the first exits."""
+from decentral.launcher.exits import exit_status as exit_status
+from decentral.launcher.exits import install_hook
+from decentral.launcher.exits import note_exit as note_exit
+
+MPICH_LIBRARIES = ("MPICH", "Intel", "MVAPICH")
+"""The names of MPICH and its derivatives begin with one of these."""
 LOOPBACK = "127.0.0.1"
 OWN_WORLD_SIZE = "DECENTRAL_WORLD_SIZE"
 """`decentral launch` repeats WORLD_SIZE in this variable, so that its processes are not taken for those of torchrun."""
@@ -42,12 +46,15 @@ def _prefixed(name: str, prefix: str) -> Launcher:
 
 
 OPEN_MPI = _prefixed("Open MPI's mpirun", "OMPI_COMM_WORLD")
+HYDRA = Launcher(
+    "Hydra", "MPI_LOCALNRANKS", "PMI_RANK PMI_ID PMIX_RANK", "PMI_SIZE", "MPI_LOCALRANKID", "MPI_LOCALNRANKS"
+)
 SRUN = Launcher("srun", "SLURM_STEP_NUM_TASKS", "SLURM_PROCID", "SLURM_STEP_NUM_TASKS", "SLURM_LOCALID")
 PMI = Launcher("a PMI launcher", "PMI_SIZE PMI_RANK", "PMI_RANK", "PMI_SIZE", "PMI_LOCAL_RANK SLURM_LOCALID")
 PMIX = Launcher("a PMIx launcher", "PMIX_RANK", "PMIX_RANK")
 LAUNCHERS = (
     OPEN_MPI,
-    Launcher("Hydra", "MPI_LOCALNRANKS", "PMI_RANK PMI_ID PMIX_RANK", "PMI_SIZE", "MPI_LOCALRANKID", "MPI_LOCALNRANKS"),
+    HYDRA,
     _prefixed("MVAPICH's mpirun", "MV2_COMM_WORLD"),
     _prefixed("jsrun", "JSM_NAMESPACE"),
     Launcher("PALS", "PALS_RANKID", "PALS_RANKID", "PMI_SIZE", "PALS_LOCAL_RANKID", "PALS_LOCAL_SIZE"),
@@ -171,34 +178,6 @@ def _in_shell_of_slurm() -> bool:
         return False
 
 
-# --- How the script ended ---------------------------------------------------------------------------------------------
-
-_exit_status: int | None = None
-
-
-def note_exit(code: object) -> None:
-    """Record how the script of this process ended, which Python does not tell `atexit` functions.
-
-    `code` is that of a SystemExit. None or 0 means a normal end.
-    """
-    global _exit_status
-    if code is None:
-        _exit_status = 0
-    elif isinstance(code, int):
-        _exit_status = int(code)
-    else:
-        _exit_status = 1  # Python prints any other code, and exits with 1
-
-
-def exit_status() -> int | None:
-    """0 for a normal end of the script, another number for an error, None while it is unknown."""
-    # Python keeps the traceback of an uncaught error. Test runners and consoles keep others, which start in an inner frame.
-    trace = getattr(sys, "last_traceback", None)
-    if not _exit_status and trace is not None and trace.tb_frame.f_back is None and not hasattr(sys, "ps1"):
-        return 1
-    return _exit_status
-
-
 # --- Processes that cannot work together ------------------------------------------------------------------------------
 
 
@@ -252,7 +231,7 @@ def _descends_from_rank(pid: int) -> bool:
 
 def warn_of_foreign_library(library: str) -> None:
     """Before MPI starts: explain the abort of MPICH under Open MPI's mpirun. Only a build with PMIx works there."""
-    if find() is not OPEN_MPI or not library.startswith(("MPICH", "Intel", "MVAPICH")):
+    if find() is not OPEN_MPI or not library.startswith(MPICH_LIBRARIES):
         return
     if launched_rank() == 0:
         print(
@@ -272,20 +251,7 @@ def refuse(message: str, reports: bool) -> NoReturn:
     """
     from decentral.errors import LaunchError
 
-    before = sys.excepthook
-
-    def end(kind: type[BaseException], error: BaseException, trace: Any) -> None:
-        if not isinstance(error, LaunchError):
-            before(kind, error, trace)
-            return
-        if error.reports:
-            print(f"decentral: {error}", file=sys.stderr, flush=True)
-        else:
-            time.sleep(REPORT_SECONDS)
-        if not hasattr(sys, "ps1"):
-            raise SystemExit(2)
-
-    sys.excepthook = end
+    install_hook()
     raise LaunchError(message, reports)
 
 
