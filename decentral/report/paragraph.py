@@ -7,11 +7,9 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
-import numpy as np
-
 from decentral import algorithms
 from decentral.errors import counted
-from decentral.metrics.names import METRICS
+from decentral.report.reading.equal_errors import with_equal_errors
 from decentral.report.reading.groups import Group, in_words, listed, problem_text, quoted, range_in_words
 from decentral.report.reading.keys import is_factor, key_in_words
 from decentral.report.reading.own_names import plain_name
@@ -48,10 +46,6 @@ HOW_CHOSEN = {
     "partly automatic": "partly fixed in advance and partly chosen automatically",
     "automatic": "chosen automatically in each run",
 }
-AGREEMENT = 1e-4
-"""The relative difference up to which two recorded values are the same."""
-FEWEST_CHANGES = 3
-"""How often a metric must change before equal values show that two methods coincide."""
 
 
 def paragraph(comparison: Comparison) -> str:
@@ -295,7 +289,8 @@ def _seeds(together: Sequence[Group]) -> str:
 
 def _stopping(runs: Sequence[Run]) -> Iterator[str]:
     """Say when the runs were configured to stop."""
-    targets = _series((target_in_words(run.run_record.target or {}, maximized(runs)) for run in runs), "or")
+    higher_is_better = maximized(runs)
+    targets = _series((target_in_words(run.run_record.target or {}, higher_is_better) for run in runs), "or")
     lengths = _series(map(_length, runs), "or")
     if targets and lengths:
         yield f"A run ends once it reaches {targets}, or else after {lengths}."
@@ -323,7 +318,7 @@ def _coincidences(together: Sequence[Group]) -> Iterator[str]:
     """Name the methods whose runs have the same errors, and say if LEAD and CEDAS differ only in their parameters."""
     places: dict[tuple[str, ...], list[str]] = {}
     for where, (*place,) in itertools.groupby(together, lambda group: group.where):
-        for same in _with_equal_errors(place):
+        for same in with_equal_errors(place):
             places.setdefault(tuple(_name(group, together) for group in same), []).append(where)
     for names, own in places.items():
         if len(set(own)) < len({group.where for group in together}):
@@ -342,37 +337,3 @@ def _name(group: Group, together: Sequence[Group]) -> str:
     if any(other.method == group.method and other.label != group.label for other in together):
         return group.label
     return group.method
-
-
-def _with_equal_errors(place: Sequence[Group]) -> list[list[Group]]:
-    """Return the sets of groups, of more than one method, whose runs agree seed by seed."""
-    classes: list[list[Group]] = []
-    for group in sorted(place, key=lambda group: group.position):
-        same = next((known for known in classes if _agree(known[0], group)), None)
-        if same is None:
-            classes.append([group])
-        else:
-            same.append(group)
-    return [same for same in classes if len({group.method for group in same}) > 1]
-
-
-def _agree(first: Group, second: Group) -> bool:
-    by_seed = dict(zip(second.seeds, second.runs, strict=True))
-    if set(first.seeds) != by_seed.keys():
-        return False
-    return all(_have_equal_errors(run, by_seed[seed]) for seed, run in zip(first.seeds, first.runs, strict=True))
-
-
-def _have_equal_errors(first: Run, second: Run) -> bool:
-    if not first.rows or not np.array_equal(first.trace["round"], second.trace.get("round", ())):
-        return False
-    changes = 0
-    for metric in first.trace.keys() & second.trace.keys() & set(METRICS):
-        known = np.isfinite(first.trace[metric]) & np.isfinite(second.trace[metric])
-        ours, theirs = first.trace[metric][known], second.trace[metric][known]
-        rounding = 1e-14 * np.abs(ours).max(initial=0.0)
-        if not np.allclose(ours, theirs, rtol=AGREEMENT, atol=rounding):
-            return False
-        has_changed = ~np.isclose(ours[1:], ours[:-1], rtol=100 * AGREEMENT, atol=rounding)
-        changes = max(changes, int(has_changed.sum()))
-    return changes >= FEWEST_CHANGES

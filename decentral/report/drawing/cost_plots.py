@@ -389,6 +389,7 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
     sets: dict[str, dict[str, dict[str, Row]]] = {}
     together = []
     axis_keys = _axis_keys(rows, subject)
+    labels = PartialLabels(rows)
     for row in rows:
         settings = row.group.place | row.group.own
         on_axis = {key: value for key, value in settings.items() if key in axis_keys}
@@ -396,7 +397,7 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
             key: value for key, value in settings.items() if key not in on_axis and key.partition(".")[0] in SETTING
         }
         own = {key: value for key, value in row.group.own.items() if key not in on_axis | of_panel}
-        label = label_with(rows, row, own)
+        label = labels.of(row, own)
         together.append(replace(row.group, label=label))
         place = settings_text(on_axis)
         if len(on_axis) == 1:  # the axis has its name
@@ -442,18 +443,27 @@ def _axis_keys(rows: Sequence[Row], subject: str) -> list[str]:
     return keys
 
 
-def label_with(rows: Sequence[Row], row: Row, own: Mapping[str, Any]) -> str:
-    """Return the label of a row that names only these of its own settings. With all of them, it is the table's label."""
-    if own == row.group.own:
-        return row.group.label
-    words = settings_text({**own, "folder.name": row.group.folder})
-    return marks.short(row.group.method, shared_mark(rows, row, own), words)
+class PartialLabels:
+    """Labels for these rows that leave out some of their own settings, such as those on an axis."""
 
+    def __init__(self, rows: Sequence[Row]):
+        self._groups = [row.group for row in rows]
+        self._marks: dict[tuple[str, str], str] = {}
 
-def shared_mark(rows: Sequence[Row], row: Row, own: Mapping[str, Any]) -> str:
-    """The mark of all rows that have the method of `row` and these settings."""
-    same = [one.group for one in rows if one.group.method == row.group.method and own.items() <= one.group.own.items()]
-    return marks.mark(run.described for group in same for run in group.runs)
+    def of(self, row: Row, own: Mapping[str, Any]) -> str:
+        """Return the label of a row that names only these of its settings. With all of them, it is the table's label."""
+        if own == row.group.own:
+            return row.group.label
+        words = settings_text({**own, "folder.name": row.group.folder})
+        return marks.short(row.group.method, self._shared_mark(row.group.method, own), words)
+
+    def _shared_mark(self, method: str, own: Mapping[str, Any]) -> str:
+        """Return the mark of all rows that have this method and these settings."""
+        key = method, repr(own)
+        if key not in self._marks:
+            same = [group for group in self._groups if group.method == method and own.items() <= group.own.items()]
+            self._marks[key] = marks.mark(run.described for group in same for run in group.runs)
+        return self._marks[key]
 
 
 def _component(key: str) -> str:

@@ -52,15 +52,14 @@ def grids_of(rows: Sequence[Row]) -> list[Grid]:
     """Return a grid for each method, and each value of the other varied settings. There are none unless two keys are crossed."""
     rows = sorted((row for row in rows if not row.group.is_tuned), key=lambda row: row.group.position)
     grids: dict[tuple[str, str], Grid] = {}
+    labels = cost_plots.PartialLabels(rows)
     for method in dict.fromkeys(row.group.method for row in rows):
         own = [row for row in rows if row.group.method == method]
         if (keys := _crossed_keys(own)) is None:
             continue
         for row in own:
             group = row.group
-            label = cost_plots.label_with(
-                rows, row, {key: value for key, value in group.own.items() if key not in keys}
-            )
+            label = labels.of(row, {key: value for key, value in group.own.items() if key not in keys})
             title = ", ".join(filter(None, [label, group.where]))
             grid = grids.setdefault((group.where, label), Grid(title, *keys, {}))
             grid.rows[group.own[keys[0]], group.own[keys[1]]] = row

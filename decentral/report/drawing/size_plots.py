@@ -43,13 +43,14 @@ def lines_of(rows: Sequence[Row]) -> list[Line]:
     """The lines of the figure. There are none unless some method ran on several sizes of one family."""
     rows = [row for row in rows if _agents(row)]
     following = _following_the_size(rows)
+    labels = cost_plots.PartialLabels(rows)
     found: dict[tuple[str, str], list[Row]] = {}
     for row in sorted(rows, key=_agents):
         settings = row.group.place | row.group.own
         family = {key: value for key, value in settings.items() if key.partition(".")[0] in SETTING}
         own = {key: value for key, value in settings.items() if key not in family}
         family = {key: value for key, value in family.items() if (_topology(row), key) not in following}
-        method = cost_plots.label_with(rows, row, own)
+        method = labels.of(row, own)
         found.setdefault((method, settings_text(family)), []).append(row)
     lines = [Line(method, family, same) for (method, family), same in found.items()]
     lines.sort(key=lambda line: min(row.group.position for row in line.rows))

@@ -47,8 +47,9 @@ class Standing:
 def standing(results: Mapping[str, Bounds], tie: float = TIE) -> Standing:
     """Order results by name. Those that differ by less than the share `tie` count as equal."""
     best, contenders, worst = [], [], []
-    for name, own in results.items():
-        others = [bounds for other, bounds in results.items() if other != name]
+    every = list(results.values())
+    for place, (name, own) in enumerate(results.items()):
+        others = every[:place] + every[place + 1 :]
         if all(_is_no_worse(own, other, tie) for other in others):
             best.append(name)
         if own.low < math.inf and all(_is_at_most(own.low, other.high, tie) for other in others):

@@ -255,9 +255,10 @@ def _ranked(place: Sequence[Row], costs: Sequence[str]) -> list[Row]:
         least[cost] = min((bounds.high for bounds in results.values()), default=math.inf)
         winners[cost] = standing(results).best
     found = []
+    has_unknown_costs = any(row.has_unknown_costs for row in place)
     for row in place:
         ratios = {cost: median / least[cost] for cost in costs if (median := row.median(cost))}
-        if any(other.has_unknown_costs for other in place):
+        if has_unknown_costs:
             ratios = {}
         won = frozenset(cost for cost in costs if row.group.label in winners[cost])
         found.append(replace(row, ratios=ratios, ratio=ratios.get("bytes_per_agent"), won=won))
