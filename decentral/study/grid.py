@@ -183,25 +183,20 @@ def _planned(tables: dict[str, Any], overrides: Sequence[Override], path: Path) 
     shared = _shared_tables(base, [*file_overrides, *overrides])
     if "sweep" not in shared and (swept := sweeps.swept_keys(taken for _, taken in combinations)):
         overrides = [*overrides, ("sweep", swept)]
+    changes = [*file_overrides, *overrides, ("seed", seeds[0])]
+    examples = []
+    for written, taken in combinations:
+        example = _run_of(study, base, changes, taken, first)
+        examples.append((example, list(dropped_keys(shared, written, taken, example.experiment))))
     dropped: dict[Dropped, list[str]] = {}
-    for seed, (written, taken) in itertools.product(seeds, combinations):
-        varied = {"seed": seed, **taken}
-        tuned_keys = _checked_keys(varied.pop(TUNED_KEYS, []))
-        changes = [*file_overrides, *overrides, *varied.items()]
-        own = {}
-        if study.methods:
-            method = short_name(_draft(base, changes).algorithm["name"])
-            own = _own_keys(study.methods.get(method, {}))
-        experiment = as_tuned(parse(base, [*changes, *own.items()], first.name), tuned_keys)
-        varied |= own
-        if study.samples_per_round:
-            experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
-        name = varied.pop("name", short_name(experiment.algorithm["name"]))
-        experiment = replace(experiment, name=name, out=str(first.folder.parent / first.name))
+    for seed, (example, lacking) in itertools.product(seeds, examples):
+        experiment = example.experiment
+        if "seed" not in example.varied:
+            experiment = replace(experiment, seed=seed)
         # an uncompressed method is the same for all bits
-        runs.setdefault(experiment.digest, Planned(varied, experiment, len(runs)))
-        for key in dropped_keys(shared, written, taken, experiment):
-            dropped.setdefault(key, []).append(runs[experiment.digest].experiment.folder.name)
+        run = runs.setdefault(experiment.digest, Planned({"seed": seed} | example.varied, experiment, len(runs)))
+        for key in lacking:
+            dropped.setdefault(key, []).append(run.experiment.folder.name)
     for run in runs.values():  # report a misspelled name before any run starts
         topologies.refuse_unknown(run.experiment.graph.topology)
         if name := run.experiment.data.get("name"):
@@ -213,6 +208,25 @@ def _planned(tables: dict[str, Any], overrides: Sequence[Override], path: Path) 
     adds_seeds = "seed" in overridden or ("study.seeds" in overridden and isinstance(study.seeds, list))
     folder = first.folder.parent / first.name
     return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)
+
+
+def _run_of(
+    study: StudyTable, base: dict[str, Any], shared: Sequence[Override], taken: Mapping[str, Any], first: Experiment
+) -> Planned:
+    """Return the run of one combination of varied keys. `first` has the name and the place of the study."""
+    varied = dict(taken)
+    tuned_keys = _checked_keys(varied.pop(TUNED_KEYS, []))
+    changes = [*shared, *varied.items()]
+    own = {}
+    if study.methods:
+        method = short_name(_draft(base, changes).algorithm["name"])
+        own = _own_keys(study.methods.get(method, {}))
+    experiment = as_tuned(parse(base, [*changes, *own.items()], first.name), tuned_keys)
+    varied |= own
+    if study.samples_per_round:
+        experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
+    name = varied.pop("name", short_name(experiment.algorithm["name"]))
+    return Planned(varied, replace(experiment, name=name, out=str(first.folder.parent / first.name)))
 
 
 def with_stored_defaults(study: Study) -> Study:

@@ -63,3 +63,21 @@ def note_first_round(take_first_state):
         return take_first_state(attempt)
 
     return noting
+
+
+def test_the_seeds_of_a_study_share_its_parsing(monkeypatch):
+    def planned(seeds):
+        parsed.clear()
+        tables = {"graph": "ring:4", "study": {"seeds": seeds, "vary": {"algorithm": ["nids", "extra"]}}}
+        return grid.from_tables(tables, [], Path("s")).runs
+
+    parsed = []
+    parse = grid.parse
+    monkeypatch.setattr(grid, "parse", lambda *arguments: parsed.append(1) or parse(*arguments))
+    alone = planned([7])
+    calls = len(parsed)
+    among_others = [run for run in planned(10) if run.varied["seed"] == 7]
+    assert len(parsed) == calls
+    assert [run.experiment for run in among_others] == [run.experiment for run in alone]
+    with pytest.raises(ConfigError, match="seed = -1"):
+        planned([0, -1])
