@@ -210,3 +210,12 @@ def test_fit(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
     rows = json.loads(capsys.readouterr().out)["rows"]
     assert [row["algorithm"] for row in rows] == ["newton", "lt-admm-cc"] * 3
     assert all(row["coefficients apart"] < 1e-3 and row["seconds"] > 0 for row in rows)
+
+
+@pytest.mark.slow
+def test_study(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("decentral.cli.bench.study.SHAPES", ((3, 6),))
+    assert bench.main(["study", "--seconds", "0.001", "--json"]) == 0
+    (row,) = json.loads(capsys.readouterr().out)["rows"]
+    assert max(row["final grad_norm_sq"], row["that of the script"]) < 1e-6
+    assert row["seconds"] > 0
