@@ -32,17 +32,16 @@ def with_stored_defaults(runs: Sequence[Experiment], folder: Path) -> list[Exper
 def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
     """Move the folder of a tuning into `OUTDATED` if it has a trial that `e` must not reuse.
 
+    That holds for any trial of another version, even one with other defaults: its winner's file would be overwritten.
+
     A process that only helps finds the first trials of its own tuning there, so it looks only at versions.
     """
 
     def doubt() -> str:
         for path in sorted(folder.glob("*/run.json")):
             record = read_run_record(path.parent)
-            has_other_digests = (objective_in(path.parent) == BENCHMARK) != (e.objective == BENCHMARK)
-            if has_other_digests or (is_helper and not record.other_version):
-                continue
             is_other_method = read_settings(path.parent).get("algorithm.name") != e.algorithm["name"]
-            if is_other_method and not record.other_version:
+            if (is_helper or is_other_method) and not record.other_version:
                 continue
             if why := doubt_about(e, record):
                 return why

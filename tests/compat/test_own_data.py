@@ -91,3 +91,12 @@ def test_a_tuning_continues_with_its_objective():
     (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1, resume=True)
     assert [trial["cost"] for trial in tuning.done().values()][:2] == EXPECTED["trials"]
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 3
+
+
+def test_a_repeated_tuning_keeps_the_former_winner(command):
+    Path("results/tuned-tune/best-nids-grad_norm_sq.toml").write_text("# the former winner\n")
+    before = contents(Path("results/tuned-tune"))
+    assert command("tune", "tuned.toml", "--trials", 2, "--for", "grad_norm_sq", "--workers", 1).status == 0
+    kept = contents(Path("results/.outdated/tuned-tune/1"))
+    assert sorted(kept.values()) == sorted(before.values())
+    assert "step_size" in Path("results/tuned-tune/best-nids-grad_norm_sq.toml").read_text()
