@@ -8,13 +8,12 @@ A trial waits for all earlier ones of its method, so the result does not depend 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from typing import Any
 
 from msgspec.structs import replace
 
 from decentral.algorithms.base import local_steps_of
-from decentral.autotune.constants import FIELDS
+from decentral.autotune.compass import Directions
 from decentral.autotune.workload import MOST_COMPILED_STEPS
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
@@ -25,8 +24,8 @@ from decentral.report.reading.runs import Run, flat
 from decentral.report.reading.tuned import COST_GOALS
 from decentral.report.tables.comparison import priced
 from decentral.storage.run_record import Cause
-from decentral.study.moves import BATCH, LOCAL_STEPS, STEP_SIZE, Move, Moves
-from decentral.study.trials import BEYOND, Prices, Trial, Tuning, overshoots, prepared_on_cpu, ran, rank, retreats
+from decentral.study.moves import BATCH, LOCAL_STEPS, of_complete_runs
+from decentral.study.trials import BEYOND, Prices, Trial, Tuning, prepared_on_cpu, ran
 
 MOST_ROUNDS = 100_000
 """The limit of a trial while none has reached the target, unless the configuration has `max_rounds`."""
@@ -42,8 +41,7 @@ class CompleteRuns(Tuning):
     """The trials of one method with rounds = "auto".
 
     Their entries in the journal have further fields. "budget" is the cost at which a trial is cut off, and "cut" says whether
-    it was. "move" has the number of the trial that it started from, the direction, and the logarithm of the factor.
-    "restarts" counts those of its run, which only the first trial can have.
+    it was. "restarts" counts those of its run, which only the first trial can have.
     """
 
     def __init__(self, e: Experiment, method: str, trials: int, goal: str, alone: bool, prices: Prices = (None, None)):
@@ -114,10 +112,8 @@ class CompleteRuns(Tuning):
         best = self.best
         if trial["set"]:
             trial["set"] = self._automatic(trial["set"]) | trial["set"]
-        elif overshoots(best):
-            trial["set"] = self._retreat(best)
         else:
-            trial |= self._next_move(best)
+            trial["set"] = self._next_values()
         if not best["reached"]:
             return trial | {"rounds": self._most_rounds}
         return trial | {"budget": best["cost"], "rounds": self._within_limit(self._affordable_rounds(trial, best))}
@@ -171,73 +167,16 @@ class CompleteRuns(Tuning):
         chosen = flat({"algorithm": parameters})
         return {path: chosen.get(path, value) for path, value in initial.items()}
 
-    def _is_new(self, chosen: dict[str, Any]) -> bool:
-        return all(chosen != trial["set"] | trial["steps"] for trial in self.done().values())
+    def _directions(self) -> Directions:
+        return of_complete_runs(self.study.user_attrs["start"]["steps"], is_work_free=self.goal in PER_ROUND_GOALS)
 
-    def _retreat(self, best: Trial) -> dict[str, Any]:
-        """Return the next values with smaller step sizes than the first trial, for the case that all trials overshoot."""
-        first = self.done()[0]["steps"]
-        step_sizes = {path: value for path, value in first.items() if path not in (LOCAL_STEPS, BATCH)}
-        for smaller in retreats(step_sizes):
-            chosen: dict[str, Any] = best["set"] | first | smaller
-            if self._is_new(chosen) and self._allowed(chosen):
-                return chosen
-        return dict(best["set"] | first)
-
-    def _next_move(self, best: Trial) -> Trial:
-        """Return the fields "set" and "move" of the next trial. If no move is left, the best trial is repeated."""
-        origin = next(n for n, trial in self.done().items() if trial == best)
-        values = best["set"] | best["steps"]
-        for move, chosen in self._neighbors(values):
-            if self._is_new(chosen) and self._allowed(chosen):
-                step = math.log(chosen[move.key] / values[move.key])
-                return {"set": chosen, "move": [origin, move.direction, step]}
-        return {"set": values}
-
-    def _neighbors(self, values: dict[str, Any]) -> Iterator[tuple[Move, dict[str, Any]]]:
-        """Yield the values after each move, the most promising first."""
-        for move, factor in self._moves().candidates():
-            moved = self._multiplied(values, move.key, factor)
-            if moved == values:
-                continue
-            if move.follower:
-                moved = self._multiplied(moved, move.follower, (moved[move.key] / values[move.key]) ** move.power)
-            yield move, self._adapted(values, moved)
-
-    def _moves(self) -> Moves:
-        """Return the moves with what the finished trials have shown."""
-        done = self.done()
-        moves = Moves(self.study.user_attrs["start"]["steps"], is_work_free=self.goal in PER_ROUND_GOALS)
-        for trial in done.values():
-            if "move" in trial:
-                origin, direction, step = trial["move"]
-                moves.learn(direction, step, _change(done[origin], trial))
-        return moves
-
-    def _multiplied(self, values: dict[str, Any], path: str, factor: float) -> dict[str, Any]:
-        """Return the values with one of them multiplied, as far as its range allows."""
-        value = values[path] * factor
+    def _nearest(self, path: str, value: float) -> float:
         if path == BATCH:
-            value = min(max(round(value), 1), self.study.user_attrs["start"]["largest_batch"])
-        elif path == LOCAL_STEPS:
-            value = min(max(round(value), 2), MOST_COMPILED_STEPS)
-        else:
-            value = float(f"{value:.4g}")
-        return self._capped(values | {path: value})
-
-    def _adapted(self, before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:
-        """With local steps, let the other step sizes follow a new round as their automatic values do."""
-        others = [f"algorithm.{name}" for name in FIELDS]
-        others = [path for path in others if path in self.study.user_attrs["start"]["steps"]]
-        is_same_round = all(before.get(path) == after.get(path) for path in (STEP_SIZE, LOCAL_STEPS))
-        if is_same_round or not others or (self.held | after).get(LOCAL_STEPS, 1) == 1:
-            return after
-        old = self._automatic({path: value for path, value in before.items() if path not in others})
-        new = self._automatic({path: value for path, value in after.items() if path not in others})
-        for path in others:
-            if old[path] and new[path] != old[path]:
-                after = self._multiplied(after, path, new[path] / old[path])
-        return after
+            largest: int = self.study.user_attrs["start"]["largest_batch"]
+            return min(max(round(value), 1), largest)
+        if path == LOCAL_STEPS:
+            return min(max(round(value), 2), MOST_COMPILED_STEPS)
+        return super()._nearest(path, value)
 
     def _whole(self, trial: Trial) -> Experiment:
         """The configuration of a trial with several times the rounds that it has run."""
@@ -258,15 +197,3 @@ class CompleteRuns(Tuning):
 def _samples(values: dict[str, Any]) -> float:
     """The samples of a round, up to a factor that all trials share."""
     return float(values.get(LOCAL_STEPS, 1) * values.get(BATCH, 1))
-
-
-def _change(origin: Trial, trial: Trial) -> float:
-    """Return the logarithm of the ratio of two trials' costs. That of a trial that was cut off is extrapolated."""
-    if overshoots(trial) or (origin["reached"] and not trial["reached"] and not trial["cut"]):
-        return math.inf
-    if not origin["cost"] or not trial["cost"]:
-        return 0.0
-    change = abs(math.log(trial["cost"] / origin["cost"]))
-    if rank(trial) < rank(origin):
-        return -change
-    return change

@@ -1,10 +1,9 @@
 """The trials that tune one method.
 
-Each trial is a run with its own folder. The first uses the configured step sizes. The others form a pattern search: they multiply
-or divide one step size of the best trial by a factor, which shrinks when no trial improves. While all trials diverge or fail,
-the search has no direction, so it divides the step size by powers of ten instead. If other keys are varied too, up to
-half of the trials go to them, with "auto" step sizes. Their combinations are enumerated if they fit, and else Optuna proposes them.
-With rounds = "auto", `complete_runs` replaces the pattern search.
+Each trial is a run with its own folder. The first uses the configured step sizes. `compass.propose` chooses the others, with
+the journal as its history. While all trials diverge or fail, the search has no direction, so `safer` steps back instead.
+If other keys are varied too, up to half of the trials go to them, with "auto" step sizes. Their combinations are enumerated if
+they fit, and else Optuna proposes them. `complete_runs` has the trials for rounds = "auto".
 
 Processes on any number of machines share the trials through Optuna's journal, which lies beside the run folders. The process that
 holds the lock of a trial runs it. If it is killed, the lock is released and the trial resumes from its last checkpoint.
@@ -12,6 +11,7 @@ holds the lock of a trial runs it. If it is killed, the lock is released and the
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import json
 import math
@@ -26,7 +26,10 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from decentral.algorithms.base import freedoms
+from decentral.algorithms.d_psgd import DPSGD
+from decentral.autotune import compass
 from decentral.autotune.constants import FIELDS
+from decentral.autotune.safer import safer
 from decentral.errors import ConfigError, DecentralError, FormatError, need
 from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
@@ -47,14 +50,9 @@ from decentral.storage import formats, wrong_start
 from decentral.storage.folder import Lock, busy, now
 from decentral.storage.recorder import unwritable
 from decentral.storage.run_record import RunRecord
+from decentral.study import moves
 from decentral.study.workers import continued, over, record_error
 
-NEAR, FAR = 1.5, 4.0
-"""The initial factor of the pattern search, if the step-size search of "auto" has a prediction and if it has none."""
-RETREATS = [10.0**power for power in range(1, 13)]
-"""The divisors of the step sizes that are tried in turn while all trials overshoot."""
-SAME = 1.01
-"""The factor below which the pattern search may repeat a trial."""
 BEYOND, LEAST = 4, 2000
 """The best trial is validated for BEYOND times its rounds to the target, at least LEAST, and at most the configured rounds."""
 MARGIN = 1.1
@@ -67,9 +65,12 @@ DIVERGED = 1e30
 """The cost of a trial that diverged or failed: finite, but larger than any other."""
 LEAST_PROGRESS = 1e-12
 """The share of the way to the target that a trial without progress is taken to have gone."""
+NO_RIVAL = (True, True, math.inf)
+"""The `rank` of a trial that the search must not start from."""
 OPTION = "--samples-per-round"
 
 Prices = tuple[str | None, float | None]  # the values of --network and --t-g
+Rank = tuple[bool, bool, float]  # whether a trial missed the target, whether it also overshot, and its cost
 Trial = dict[str, Any]
 """A trial as the journal stores it.
 
@@ -269,7 +270,7 @@ class Tuning:
         return {
             **inputs.described(self.base, prepared),
             "steps": steps,
-            "factor": FAR if prepared.expected is None else NEAR,
+            "factor": moves.FAR if prepared.expected is None else moves.NEAR,
             "own": {path: configured[path] for path in space if path in configured},
             "space": {path: self.optuna.distributions.distribution_to_json(kind) for path, kind in space.items()},
             "algorithm": self.base.algorithm | chosen | self._held_update(prepared),
@@ -336,7 +337,7 @@ class Tuning:
     def _scaled(self, trial: Trial, factor: float) -> Trial:
         """Return a trial with its first step size multiplied, if that is allowed."""
         path, step = next(iter(trial["steps"].items()))
-        chosen = trial["set"] | trial["steps"] | {path: step * factor}
+        chosen = trial["set"] | trial["steps"] | {path: self._nearest(path, step * factor)}
         if not self._allowed(chosen):
             return trial
         return trial | {"set": chosen}
@@ -489,7 +490,7 @@ class Tuning:
 
     @property
     def has_direction(self) -> bool:
-        """Whether the pattern search has a trial to start from. Until then, each step of it waits for the one before."""
+        """Whether the search has a trial to start from. Until then, each step of it waits for the one before."""
         return not all(overshoots(trial) for trial in self.done().values())
 
     @property
@@ -515,7 +516,7 @@ class Tuning:
                 return False
             if "cost" in trial and "failure" not in trial:  # another process has just finished it
                 return True
-            trial = {key: trial[key] for key in ("trial", "set", "rounds", "budget", "move") if key in trial}
+            trial = {key: trial[key] for key in ("trial", "set", "rounds", "budget") if key in trial}
             run, result = self._execute(trial)
             if n == 0 and run.refused:  # a fault of the arguments, such as a goal that the task does not measure
                 raise ConfigError(run.run_record.why)
@@ -576,7 +577,7 @@ class Tuning:
         if n > 0 and not trial["set"]:
             if not self.has_direction and not self.done().keys() >= set(range(n)):
                 return None
-            trial["set"] = self._next_step_sizes(self.study.user_attrs["start"])
+            trial["set"] = self._next_values()
         trial["rounds"] = self.base.rounds
         if not self.varied and self.goal in COST_GOALS:  # a trial that needs more rounds than the best cannot win
             needed = [other["rounds"] for other in self.done().values() if other["reached"]]
@@ -595,39 +596,79 @@ class Tuning:
         untried = [one for one in every if not any(one.items() <= (start["own"] | other).items() for other in sets)]
         return (len(every) if kinds else 0), untried
 
-    def _next_step_sizes(self, start: dict[str, Any]) -> dict[str, Any]:
-        """Return the next point of the pattern search: the best trial's values with one step size multiplied or divided."""
+    def _next_values(self) -> dict[str, Any]:
+        """Return the overrides of the next trial of the search. If it has no move left, they repeat the best trial."""
         best = self.best
-        tried = [trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal()]
-        if not self.has_direction:
-            initial = self._capped(start["steps"])
-            for smaller in retreats(initial):
-                chosen = best["set"] | initial | smaller
-                is_new = not any((initial | smaller).items() <= one.items() for one in tried)
-                if is_new and self._allowed(chosen):
-                    return chosen
-        factor = start["factor"]
-        while True:
-            for path in start["steps"]:
-                for value in (best["steps"][path] * factor, best["steps"][path] / factor):
-                    chosen = best["set"] | self._capped(best["steps"]) | {path: float(f"{value:.4g}")}
-                    if (chosen not in tried or factor < SAME) and self._allowed(chosen):
-                        return chosen
-            factor **= 0.5
+        history = self._history(best)
 
-    def _capped(self, values: dict[str, Any]) -> dict[str, Any]:
-        """Lower the searched values to the ranges of the paper. A stored journal may have trials beyond them."""
+        def admit(values: compass.Values) -> compass.Values | None:
+            nearest = {path: self._nearest(path, value) for path, value in values.items()}
+            return nearest if self._allowed(best["set"] | nearest) else None
+
+        values = self._step_back(best, history, admit) or compass.propose(
+            best["steps"], self._directions(), history, admit
+        )
+        return {**best["set"], **(values or best["steps"])}
+
+    def _step_back(
+        self, best: Trial, history: list[compass.Trial[Rank]], admit: compass.Admit
+    ) -> compass.Values | None:
+        """Return the next safer values, while all trials overshoot, and then while each step gains but misses the target."""
+        first = self.done().get(0)
+        is_lost = not self.has_direction
+        if not first or not overshoots(first) or (best["reached"] and not is_lost):
+            return None
+        last = rank(first)
+        for values in filter(None, map(admit, self._safer_values())):
+            tried = [trial.cost for trial in history if trial.values == values]
+            if not tried:
+                return values if is_lost or last <= rank(best) else None
+            last = tried[0]
+        return None
+
+    def _safer_values(self) -> Iterator[dict[str, float]]:
+        """Yield the searched values of the first trial after each step back."""
+        first = self.done()[0]["steps"]
+        paths = {name: f"algorithm.{name}" for name in ("step_size", *FIELDS)}
+        failed = {name: float(first[path]) for name, path in paths.items() if path in first}
+        e = replace(self.configured({"set": first}), device="cpu")
+        prepared = setup(e, ranks=Ranks(), optimum=False, formulas=True)
+        assert prepared.facts is not None
+        method: Any = prepared.method
+        try:
+            method = dataclasses.replace(method, **dict.fromkeys(failed, "auto"))
+        except Exception:  # A user's method may insist on numbers. It steps back like plain gradient descent.
+            method = DPSGD()
+        n = 1
+        while values := safer(method, prepared.facts, failed, n):
+            yield first | {paths[name]: value for name, value in values.items()}
+            n += 1
+
+    def _history(self, best: Trial) -> list[compass.Trial[Rank]]:
+        """Return the trials that have the varied values of the best one, also those that are still running."""
+        known = self.study.user_attrs
+        initial, own = known["start"]["steps"], known["start"]["own"]
+        history = []
+        for trial in (known[str(n)] for n in range(self.trials) if str(n) in known):
+            if any((own | trial["set"]).get(path) != (own | best["set"]).get(path) for path in self.varied):
+                continue
+            values = initial | trial.get("steps", trial["set"])
+            is_rival = "cost" in trial and (trial == best or not trial.get("lucky"))
+            history.append(
+                compass.Trial({path: values[path] for path in initial}, rank(trial) if is_rival else NO_RIVAL)
+            )
+        return history
+
+    def _directions(self) -> compass.Directions:
+        start = self.study.user_attrs["start"]
+        return moves.of_step_sizes(start["steps"], start["factor"])
+
+    def _nearest(self, path: str, value: float) -> float:
+        """Return a searched value with four digits, and within the range of the paper if the method is bound to that."""
         limits = ceilings(self.base.method()[0]) if self.base.published else {}
-        capped = dict(values)
-        for name, most in limits.items():
-            path = f"algorithm.{name}"
-            if path in values and path not in self.varied:
-                capped[path] = min(values[path], most)
-        return capped
+        return min(float(f"{value:.4g}"), limits.get(path.removeprefix("algorithm."), math.inf))
 
     def _allowed(self, chosen: dict[str, Any]) -> bool:
-        if self._capped(chosen) != chosen:
-            return False
         try:
             return bool(self.configured({"set": chosen}))
         except Exception:  # Some step sizes must not exceed 1, and a user's method may check others.
@@ -643,19 +684,10 @@ def prepared_on_cpu(e: Experiment) -> Setup:
         return setup(on_cpu, ranks=Ranks(), optimum=False, formulas=True)
 
 
-def rank(trial: Trial) -> tuple[bool, bool, float]:
+def rank(trial: Trial) -> Rank:
     """The key that sorts trials from the best to the worst."""
     missed = not trial["reached"]
     return missed, missed and overshoots(trial), trial["cost"]
-
-
-def retreats(steps: Mapping[str, float]) -> Iterator[dict[str, float]]:
-    """Yield ever smaller values: of each key alone, since any may be the unstable one, and then of all together."""
-    for divisor in RETREATS:
-        smaller = {path: float(f"{value / divisor:.4g}") for path, value in steps.items()}
-        for path, value in smaller.items():
-            yield {path: value}
-        yield smaller
 
 
 def _turn_folder(e: Experiment) -> Path:

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 import decentral
+from decentral.autotune import compass
 from decentral.errors import ConfigError
 from decentral.report import Run
 from decentral.report.reading.tuned import how_tuned
 from decentral.study import grid
-from decentral.study.moves import BATCH, LOCAL_STEPS, STEP_SIZE, Moves
+from decentral.study.moves import BATCH, DUAL_STEP, LOCAL_STEPS, STEP_SIZE, of_complete_runs
 from decentral.study.tuning import Search, prepare
 from tests.commands import Command
 
@@ -126,15 +127,17 @@ def test_a_study_gives_one_method_a_number_of_rounds(config, names):
         grid.load(config)
 
 
-def test_the_moves_approach_a_limit_of_stability():
-    """The cost falls with the step size up to 3, from where on the run is unstable."""
-    moves = Moves([STEP_SIZE], is_work_free=True)
-    step_size = 1.0
-    for _ in range(10):
-        move, factor = next(moves.candidates())
-        if step_size * factor > 3:
-            moves.learn(move.direction, math.log(factor), math.inf)
-            continue
-        moves.learn(move.direction, math.log(factor), -math.log(factor))
-        step_size *= max(factor, 1)
-    assert 2.8 < step_size <= 3
+@pytest.mark.parametrize("is_work_free", [True, False])
+def test_the_moves_approach_a_limit_of_stability(is_work_free):
+    def cost(values, limit):
+        return 1 / values[STEP_SIZE] if values[STEP_SIZE] <= 3 else math.inf
+
+    best = compass.search([{STEP_SIZE: 1.0}], of_complete_runs([STEP_SIZE], is_work_free), cost, math.inf)
+    assert 2.95 < best.values[STEP_SIZE] <= 3
+
+
+def test_the_dual_step_follows_the_local_steps(config):
+    trials = [trial["steps"] for trial in searched(config, 8, "gradients").done().values()]
+    products = [steps[LOCAL_STEPS] * steps[DUAL_STEP] for steps in trials]
+    assert len({steps[LOCAL_STEPS] for steps in trials}) > 1
+    assert products == pytest.approx([products[0]] * 8, rel=0.1)

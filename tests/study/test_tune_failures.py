@@ -70,11 +70,20 @@ def test_a_step_size_that_only_oscillates_is_shortened_too() -> None:
     method = {"name": "nids", "step_size": 1e5}
     experiment = decentral.configure(rounds=50, graph="ring:4", data="breast-cancer", algorithm=method)
     (tuning,) = decentral.tune(experiment, trials=4, goal="loss", workers=1)
-    assert [trial["steps"]["algorithm.step_size"] for trial in tuning.done().values()] == [1e5, 1e4, 1e3, 1e2]
+    tried = [trial["steps"]["algorithm.step_size"] for trial in tuning.done().values()]
+    assert tried == sorted(tried, reverse=True) and tried[-1] < 1 and not tuning.best["grew"]
+
+
+def test_a_method_that_refuses_auto_steps_back_too() -> None:
+    with_check("")
+    with Path("mine.py").open("a") as file:
+        file.write("\n    def __post_init__(self):\n        assert self.step_size > 0\n")
+    (tuning,) = decentral.tune(decentral.load("c.toml", ["algorithm.step_size=1e4"]), trials=4, workers=1)
+    assert not tuning.done()[0]["reached"] and tuning.best["reached"]
 
 
 def test_the_winner_keeps_a_margin_if_the_untuned_step_size_diverges() -> None:
-    (tuning,) = decentral.tune(decentral.configure(**least_squares(4.0)), trials=6, workers=1)
+    (tuning,) = decentral.tune(decentral.configure(**least_squares(0.8)), trials=6, workers=1)
     assert tuning.done()[1]["reached"] and tuning.done()[1]["steps"] == {"algorithm.step_size": 0.4}
     assert tuning.best["reached"] and tuning.values["algorithm.step_size"] < 0.38
 
@@ -124,9 +133,9 @@ def test_a_method_that_always_raises_does_not_stop_the_others_of_a_study(command
 
 
 def test_a_process_that_joins_goes_on_after_a_trial_that_raises() -> None:
-    experiment = with_check(SHORT_STEPS, "algorithm.step_size=2.0")
+    experiment = with_check(SHORT_STEPS, "algorithm.step_size=0.5")
     script = (
-        "import decentral; decentral.tune(decentral.load('c.toml', ['algorithm.step_size=2.0']), trials=3, join=True)"
+        "import decentral; decentral.tune(decentral.load('c.toml', ['algorithm.step_size=0.5']), trials=3, join=True)"
     )
     subprocess.run([sys.executable, "-c", script], check=True, timeout=120)
     tuning = Tuning(experiment, "mine.py:Mine", 3, "rounds", alone=False)
