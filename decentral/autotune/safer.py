@@ -33,20 +33,19 @@ def safer(method: Method, facts: Facts | None, values: Mapping[str, Any], n: int
     Args:
         method: It has "auto" for the keys that may move.
         facts: The constants of the problem and the graph. L may be unknown. Without any facts, as after a run, the
-            method tells nothing. Then all values move, also given ones, and their divisor is 2.
+            method tells nothing. Then all values move, also given ones, and every step is tenfold.
         values: Only real numbers move.
         n: 1 for the first step.
     """
     start = {key: value for key, value in values.items() if isinstance(value, float)}
-    if facts is None:
-        steps = [{key: value / 2**power for key, value in start.items()} for power in POWERS]
-    else:
+    steps = [start]
+    if facts is not None:
         start = {key: value for key, value in start.items() if is_auto(method, key)}
-        steps = _steps_to_formulas(method, facts, start)
+        steps = [start, *_steps_to_formulas(method, facts, start)]
     last = steps[-1]
     keys = [STEP] if STEP in start else list(start)
     steps += [last | {key: last[key] / 10**power for key in keys} for power in range(1, TENFOLD_STEPS + 1)]
-    distinct = [step for before, step in pairwise([start, *steps]) if step != before]
+    distinct = [step for before, step in pairwise(steps) if step != before]
     return distinct[n - 1] if n <= len(distinct) else None
 
 
@@ -61,7 +60,7 @@ def _steps_to_formulas(method: Method, facts: Facts, start: dict[str, float]) ->
     fragile = fragile_key(method, facts)
     divisors = _divisors(method, facts, fragile)
 
-    steps = []
+    steps: list[dict[str, float]] = []
     for power in FRAGILE_POWERS if fragile else POWERS:
         step = {key: value / divisors.get(key, 1.0) ** power for key, value in start.items()}
         if fragile == REFERENCE and REFERENCE in start:  # It must stay below the damping, which falls with the others.

@@ -25,8 +25,8 @@ HARMLESS_VARIANCE = 0.05
 """An unbiased compressor with at most this relative variance is not suspected at first."""
 COMPRESSORS = ("eden:2", "eden:4", "quantize:8")
 """Replacements for a compressor, from the fewest bytes to the smallest error."""
-STEPS_BACK = (2, 3)
-"""The steps of `safer` that are tried. The first is small, and there is time for only a few trials."""
+STEPS_BACK = 2
+"""How many steps of `safer` are tried."""
 LONGER_STEPS = 10
 """The factor of a step size that may have been too short."""
 
@@ -95,7 +95,7 @@ def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
 
 
 def _safer_values(method: Any, table: str, key: str, failed: float) -> Iterator[Change]:
-    for n in STEPS_BACK:
+    for n in range(1, STEPS_BACK + 1):
         if values := safer(method, None, {key: failed}, n):
             yield Change(f"{table}.{key}", float(f"{values[key]:.2g}"))
 
