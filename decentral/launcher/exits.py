@@ -119,10 +119,11 @@ def _limit_wait_for_workers(status: int) -> None:
     import threading
 
     def exit_if_busy() -> None:
-        workers = [*threading.enumerate(), *multiprocessing.active_children()]
-        if all(worker.daemon or worker is threading.main_thread() for worker in workers):
+        threads = [thread for thread in threading.enumerate() if thread is not threading.main_thread()]
+        children = multiprocessing.active_children()
+        if all(thread.daemon for thread in threads) and all(child.daemon for child in children):
             return
-        for child in multiprocessing.active_children():
+        for child in children:
             child.terminate()
         _flush()
         end_job_of_hydra(status)
