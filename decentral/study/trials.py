@@ -26,7 +26,6 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from decentral.algorithms.base import freedoms
-from decentral.algorithms.d_psgd import DPSGD
 from decentral.autotune import compass
 from decentral.autotune.constants import FIELDS
 from decentral.autotune.safer import safer
@@ -633,14 +632,14 @@ class Tuning:
         failed = {name: float(first[path]) for name, path in paths.items() if path in first}
         e = replace(self.configured({"set": first}), device="cpu")
         prepared = setup(e, ranks=Ranks(), optimum=False, formulas=True)
-        assert prepared.facts is not None
         method: Any = prepared.method
+        facts = prepared.facts
         try:
             method = dataclasses.replace(method, **dict.fromkeys(failed, "auto"))
-        except Exception:  # A user's method may insist on numbers. It steps back like plain gradient descent.
-            method = DPSGD()
+        except Exception:  # A user's method may insist on numbers. Then it has no formulas to return to.
+            facts = None
         n = 1
-        while values := safer(method, prepared.facts, failed, n):
+        while values := safer(method, facts, failed, n):
             yield first | {paths[name]: value for name, value in values.items()}
             n += 1
 

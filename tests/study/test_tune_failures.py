@@ -78,7 +78,7 @@ def test_a_method_that_refuses_auto_steps_back_too() -> None:
     with_check("")
     with Path("mine.py").open("a") as file:
         file.write("\n    def __post_init__(self):\n        assert self.step_size > 0\n")
-    (tuning,) = decentral.tune(decentral.load("c.toml", ["algorithm.step_size=1e4"]), trials=4, workers=1)
+    (tuning,) = decentral.tune(decentral.load("c.toml", ["algorithm.step_size=100"]), trials=6, workers=1)
     assert not tuning.done()[0]["reached"] and tuning.best["reached"]
 
 
