@@ -24,11 +24,14 @@ WHAT = {
 
 GRAPH = 100.0
 """Bytes of a graph for each agent and arc."""
+NEGLIGIBLE = 1 << 20
+"""So many bytes are taken to fit, without reading the limits of the machine."""
 
 
 def check_graph(agents: int, arcs: float) -> None:
     """Raise ConfigError where a graph does not fit into memory."""
-    if (need := GRAPH * (agents + arcs)) > (available := available_memory()):
+    need = GRAPH * (agents + arcs)
+    if need > NEGLIGIBLE and need > (available := available_memory()):
         graph = f"a graph with about {arcs:.1g} arcs"
         raise ConfigError(f"{graph} would take {byte_text(need)} of memory; this machine has {byte_text(available)}")
 
@@ -117,8 +120,10 @@ def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, datase
     if dataset is not None and data.size(e.data, agents)[0]:
         return
     parts = takes(e, agents, arcs, ranks, dataset=dataset)
-    available = available_memory() + (0 if dataset is None else _bytes(dataset))
     need = sum(parts.values()) * here
+    if need <= NEGLIGIBLE:
+        return
+    available = available_memory() + (0 if dataset is None else _bytes(dataset))
     if here > 1 and not isinstance(e.data, SiteTable):  # The ranks of a host share one copy of all rows.
         need -= (here - 1) * _all_rows(e, agents, dataset)
     if need > available:

@@ -311,9 +311,14 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     newer["record"] = keys["record"]
     keys["record"] = ["every", "metrics", "checkpoint"]
     for table, added in newer.items():
-        unclaimed = [key for key in added if not any(key in others for others in keys.values())]
+        claimed = set().union(*keys.values())
+        unclaimed = [key for key in added if key not in claimed]
         keys[table] = [*keys.get(table, ()), *unclaimed]
-    return {key: [table for table in keys if key in keys[table]] for known in keys.values() for key in known}
+    found: dict[str, list[str]] = {}
+    for table, known in keys.items():
+        for key in dict.fromkeys(known):
+            found.setdefault(key, []).append(table)
+    return found
 
 
 def _graph(table: dict[str, Any]) -> dict[str, Any]:
