@@ -21,6 +21,8 @@ Say = Callable[[str], None]
 """A user's callback. It receives each message as text; warnings start with "warning: "."""
 Listener = Callable[[int, str], object]
 """Receives the level and the text of each message, and returns False if it leaves the message to the root logger."""
+PROGRESS = logging.INFO + 5
+"""The level of a sign of life during a long wait. A Python program prints it, unlike other information."""
 BYTE_UNITS = ("B", "kB", "MB", "GB", "TB")
 
 _listener: ContextVar[Listener | None] = ContextVar("listener", default=None)
@@ -99,7 +101,10 @@ def to_callback(say: Say | None) -> Listener | None:
 
 
 def to_warnings(level: int, text: str) -> bool:
-    """Issue warnings as `RunWarning`."""
+    """Issue warnings as `RunWarning`, and print `PROGRESS` unless the logger "decentral" has a handler."""
+    if level == PROGRESS and not logging.getLogger("decentral").handlers:
+        to_stderr(level, text)
+        return True
     if level >= logging.WARNING:
         warnings.warn_explicit(text, RunWarning, "decentral", 0)  # the line that logged it would not help the user
     return level >= logging.WARNING

@@ -13,22 +13,23 @@ from dataclasses import replace
 
 import numpy as np
 
-from decentral import logs
+from decentral.algorithms.amplifiers import STEP
 from decentral.algorithms.base import PLAIN
 from decentral.algorithms.facts import Facts
+from decentral.autotune import compass
 from decentral.autotune import constants as c
 from decentral.autotune.candidate import WITH_MARGIN, Candidate, NoValues, Result
+from decentral.autotune.compass import Values
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
-from decentral.autotune.plan import STEP, Plan, is_small, tuned_steps
-from decentral.autotune.search import Factors
+from decentral.autotune.plan import Plan, is_small, tuned_steps
+from decentral.autotune.space import Space
 from decentral.errors import ConfigError
 from decentral.estimators import SGD, Oracle
 from decentral.loop import Setup
 from decentral.problems import Problem
 
-log = logs.Logger(__name__)
 LEARNING_RATES = tuple(2.0**exponent for exponent in range(-12, 9))
 """The values of 1/L. The best rate is often half of one that diverges, so a coarser grid would miss it."""
 FIRST_RATE = 0.5
@@ -75,80 +76,68 @@ def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
     short, long = (max(gradients // local_steps, c.RATE_ROUNDS) for gradients in RATE_GRADIENTS)
     scored_agents = SCORED_AGENTS[is_small(setup, facts)]
 
-    def score(index: int, rounds: int, agents: int = 0) -> Score:
-        if not 0 <= index < len(LEARNING_RATES):
-            return FAILED
-        method = method_of(setup).tuned(facts.with_smoothness(1 / LEARNING_RATES[index]))
-        return scorer.score(method, [STEP], rounds, agents)
+    def best_rate(starts: list[float], factors: tuple[float, ...], rounds: int, agents: int) -> float:
+        def score(values: Values, limit: Score) -> Score:
+            if values[STEP] not in LEARNING_RATES:
+                return FAILED
+            method = method_of(setup).tuned(facts.with_smoothness(1 / values[STEP]))
+            return scorer.score(method, [STEP], rounds, agents)
 
-    log.info("searching for the step size; a number for algorithm.step_size skips these trials")
-    best = LEARNING_RATES.index(FIRST_RATE)
-    while score(best + 1, short) < score(best, short):
-        best += 1
-    while best > 0 and score(best - 1, short) <= score(best, short):
-        best -= 1
+        best = compass.search(({STEP: rate} for rate in starts), [[{STEP: one} for one in factors]], score, FAILED)
+        if best is None:
+            return LEARNING_RATES[0]
+        return best.values[STEP]
+
+    def downward_from(first: float) -> list[float]:
+        return [rate for rate in reversed(LEARNING_RATES) if rate <= first]
+
+    rate = best_rate(downward_from(FIRST_RATE), (2.0, 0.5), short, agents=0)
     if long == short:  # A round has so many local steps that longer trials would be expensive.
         scored_agents = 0
-    while best > 0 and score(best - 1, long, scored_agents) <= score(best, long, scored_agents):
-        best -= 1
-    return RATE_MARGIN * LEARNING_RATES[best]
+    return RATE_MARGIN * best_rate(downward_from(rate), (0.5,), long, scored_agents)
 
 
 def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
-    """Return values for all keys on "auto", from long trials that vary the keys of the plan. COLLECTIVE.
-
-    A key moves for as long as the score improves.
-    """
+    """Return values for all keys on "auto", from long trials that vary the keys of the plan. COLLECTIVE."""
     method = method_of(setup)
     names = list(plan.keys)
+    space = Space(Formulas(method, facts), unit=1.0)
     # A short trial on a convex problem may show that a longer step is faster, but not that a shorter one is.
     only_grows = setup.problem.convex and names == [STEP]
 
-    def score(factors: Factors, rival: Score) -> Score:
-        if scorer.rounds_spent >= plan.trials * plan.rounds or (only_grows and factors[STEP] < 1):
+    def score(point: Values, limit: Score) -> Score:
+        if scorer.rounds_spent >= plan.trials * plan.rounds or (only_grows and point[STEP] < 1):
             return FAILED
         try:
-            candidate = _candidate(method, facts, factors)
+            candidate = _candidate(method, facts, point, names)
         except ConfigError:  # A key is out of its range.
             return FAILED
-        return scorer.score(candidate, names, plan.rounds, SCORED_AGENTS[True], rival)
+        found = scorer.score(candidate, names, plan.rounds, SCORED_AGENTS[True], limit)
+        if found.clearly_beats(limit):
+            return found
+        return FAILED
 
-    log.info(f"searching for {', '.join(names)}; numbers for these keys of [algorithm] skip the trials")
-    factors = dict.fromkeys(names, 1.0)
-    best = score(factors, FAILED)
-    for _ in range(plan.trials):
-        if best < FAILED:
-            break
-        factors[names[0]] /= c.STRONG_RESTART_DIVISOR
-        best = score(factors, FAILED)
-    if best == FAILED:
+    directions = [
+        compass.both_ways({name: step_ratio if name == STEP else other_ratio} for name in names)
+        for step_ratio, other_ratio in REFINING_MOVES
+    ]
+    best = compass.search(space.steps_back(space.origin), directions, score, FAILED)
+    if best is None:
         return NoValues.DIVERGED
-    for step_ratio, other_ratio in REFINING_MOVES:
-        ratios = dict.fromkeys(names, other_ratio) | {STEP: step_ratio}
-        moves = [(name, move) for name in names for move in (ratios[name], 1 / ratios[name])]
-        before = None
-        while factors != before:
-            before = factors
-            for name, move in moves:
-                moved = factors | {name: factors[name] * move}
-                while (found := score(moved, best)).clearly_beats(best):
-                    factors, best = moved, found
-                    moved = factors | {name: factors[name] * move}
-    winner = dict(factors)
-    if only_grows and best.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
-        factors[STEP] = max(1.0, factors[STEP] / 2**0.5)
-    numbers = open_values(method, _candidate(method, facts, factors))
-    if factors == winner:
+    point = dict(best.values)
+    if only_grows and best.cost.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
+        point[STEP] = max(1.0, point[STEP] / 2**0.5)
+    numbers = open_values(method, _candidate(method, facts, point, names))
+    if point == best.values:
         return Candidate(numbers)
     return Candidate(numbers, derivation=WITH_MARGIN)
 
 
-def _candidate(method: Method, facts: Facts, factors: Factors) -> Method:
-    """Return the method with multiples of its formulas. It mixes no more than it would without compression."""
-    scale = factors.get(STEP, 1.0)
-    usual = Formulas(method, facts).tuned(scale)
+def _candidate(method: Method, facts: Facts, point: Values, names: list[str]) -> Method:
+    """Return the method with multiples of its formulas for these keys. It mixes no more than it would without compression."""
+    usual = Formulas(method, facts).tuned(point[STEP])
     values = {}
-    for name in factors.keys() - {STEP}:
-        uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(scale)
-        values[name] = min(factors[name] * getattr(usual, name), getattr(uncompressed, name))
+    for name in set(names) - {STEP}:
+        uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(point[STEP])
+        values[name] = min(point[name] * getattr(usual, name), getattr(uncompressed, name))
     return replace(usual, **values)

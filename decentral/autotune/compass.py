@@ -82,7 +82,11 @@ def search(starts: Iterable[Values], directions: Directions, score: Scorer[Cost]
 
 def both_ways(moves: Iterable[Move], length: float = 1.0) -> list[Move]:
     """Return each move followed by its opposite, with the factors raised to the power `length`."""
-    return [{key: factor ** (sign * length) for key, factor in move.items()} for move in moves for sign in (1, -1)]
+    moves_and_opposites: list[Move] = []
+    for move in moves:
+        moves_and_opposites.append({key: factor**length for key, factor in move.items()})
+        moves_and_opposites.append({key: 1 / factor**length for key, factor in move.items()})
+    return moves_and_opposites
 
 
 def _winners(history: Sequence[Trial[Cost]]) -> list[Trial[Cost]]:

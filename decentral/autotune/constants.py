@@ -36,11 +36,8 @@ FIELDS = ("relaxation", "mixing_step", "dual_step", "penalty", "reference_step")
 """The fields that are coordinates of the search if they are "auto", the most influential first."""
 FIRST_SCALE = 0.93
 """The initial scale. Doubling it stays below 2/L, the stability limit of many methods, which short trials do not reveal."""
-SCALE_GAIN, FIELD_GAIN, CLEAR_GAIN = 0.99, 0.97, 0.9
-"""A move is accepted if it needs less than this fraction of the best rounds.
-
-The values are for a move of the scale, for a move of a field, and for cases in which noise could explain a small gain.
-"""
+FIELD_GAIN = 0.97
+"""A move wins if its cost is below this share of the best one."""
 MIXING_TIMES = 5
 """The slowest mode of the graph shows in a trial once its rounds times the spectral gap reach this value."""
 RELIABLE_FORECAST = 10

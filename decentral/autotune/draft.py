@@ -13,23 +13,22 @@ from typing import Any
 from decentral import compressors, logs
 from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
+from decentral.algorithms.amplifiers import STEP, biased_gossip
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices
 from decentral.algorithms.choice import Choice, Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, measured_error, modelled_choices, workload
+from decentral.autotune import climb, measured_error, modelled_choices, progress, workload
 from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method, method_of
-from decentral.autotune.plan import STEP, Goal
+from decentral.autotune.plan import Goal
 from decentral.autotune.restarts import FORMULAS, Ladder, candidates
-from decentral.autotune.search import biased_gossip
 from decentral.autotune.searches import Searches
 from decentral.errors import ConfigError, DivergedError, Notice, ProblemError, Topic
 from decentral.estimators import LOCAL
 from decentral.estimators.oracle import Oracle
 from decentral.estimators.svrg import SVRG
 from decentral.experiment import Experiment, auto_rounds
-from decentral.experiment.factors import scalable_keys
 from decentral.experiment.written import origin_of
 from decentral.metrics.names import WORST
 from decentral.registry.sources import is_reference
@@ -154,6 +153,7 @@ class Draft(Choice):
         self.searches = searches = replace(searches, facts=self.facts)
         if not searches.plan.finds_rate:
             return
+        progress.add_keys((STEP, *searches.plan.keys))
         began = time.perf_counter()
         with searches.ranks.aborting(ProblemError, DivergedError):
             rate = climb.learning_rate(setup, self.facts, searches.sample())
@@ -245,8 +245,7 @@ class Draft(Choice):
         self.plan = searches.account(found)
         if isinstance(found, NoValues):
             self.search_failed = True
-            if any(is_auto(self.method, name) for name in scalable_keys(self.method)):  # Otherwise it only checked.
-                self.warnings.append(Notice.of(Topic.SPEED, _failure(self.method, bool(searches.experiment.target))))
+            self.warnings.append(Notice.of(Topic.SPEED, _failure(self.method, bool(searches.experiment.target))))
             return
         self.first = found
         self._report(time.perf_counter() - began)

@@ -20,7 +20,8 @@ import numpy as np
 from decentral.algorithms.base import PLAIN
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import Point, flat, grows
-from decentral.autotune.search import Search
+from decentral.autotune.method import Method
+from decentral.autotune.short_trials import Best
 from decentral.autotune.trial import Trials
 from decentral.state import Array
 
@@ -34,19 +35,21 @@ TINY_STEP = 300
 """A divisor that makes steps so small that a method follows the gradient flow."""
 
 
-def balance(search: Search, surrogate: Trials, max_rounds: int) -> tuple[float, float]:
-    """Return the scale that reaches the target first by (1), or comes nearest to it within `max_rounds`, and its rounds."""
-    best_scale, rounds = search.scale, search.rounds
-    factors, trials = search.factors, search.trials
-    given = getattr(search.method, "step_size", "auto") != "auto"
-    times, flow, pace = _gradient_flow(search, surrogate, given)
-    scale = search.scale * (1.0 if given else STABILITY_MARGIN)
+def balance(found: Best, trials: Trials, surrogate: Trials, max_rounds: int) -> tuple[float, float]:
+    """Return the scale that reaches the target first by (1), or comes nearest to it within `max_rounds`, and its rounds.
+
+    The floor is measured with `trials`.
+    """
+    best_scale, rounds = found.scale, found.rounds
+    given = getattr(found.scorer.space.method, "step_size", "auto") != "auto"
+    times, flow, pace = _gradient_flow(found, surrogate, given)
+    scale = found.scale * (1.0 if given else STABILITY_MARGIN)
     scales = scale * 2.0 ** (-np.arange(1 if given else 160) / 8)
     measured: dict[float, float] = {}  # log s -> log b
     may_grow = not given
     for _ in range(FLOOR_TRIALS):
         horizon = max(c.WARM_UP, min(max_rounds, trials.affordable // (1 if measured else 3)))
-        trace = _drift(search, scale, horizon)
+        trace = _drift(trials, found.method_at(scale), horizon)
         last = trace[-1]
         bursts = max(point.error for point in trace) > max(trials.level, 10 * last.error)
         if bursts and math.log(scale) > max(measured, default=math.inf):  # a larger scale is unstable
@@ -65,9 +68,9 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> tuple[float, 
         best = int(np.argmin(needed if needed.min() <= max_rounds else final))
         best_scale, rounds = float(scales[best]), float(np.clip(needed[best], 1, max_rounds))
         room = best == 0 and 4 * floors[0] < trials.level  # for twice the scale, which quadruples the floor
-        if may_grow and room and rounds > search.horizon and trials.affordable > last.k:
+        if may_grow and room and rounds > found.scorer.horizon and trials.affordable > last.k:
             scale, scales = 2 * scales[0], 2 * scales  # the short trials of the search may have favored small ones
-            trace = list(surrogate.run(search.tuned(scale / STABILITY_MARGIN, factors), 2 * c.SHORT_HORIZON))
+            trace = list(surrogate.run(found.method_at(scale / STABILITY_MARGIN), 2 * c.SHORT_HORIZON))
             if grows(trace) or trials.affordable < c.WARM_UP:
                 break
             continue
@@ -77,26 +80,26 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> tuple[float, 
     return best_scale, rounds
 
 
-def _gradient_flow(search: Search, surrogate: Trials, given: bool) -> tuple[Array, Array, float]:
+def _gradient_flow(found: Best, surrogate: Trials, given: bool) -> tuple[Array, Array, float]:
     """Return a grid of flow times, the sum in (1) at each, and p. `given` is True if `step_size` is not "auto"."""
-    quadratics, scale = surrogate.oracle, search.scale / TINY_STEP
+    quadratics, scale = surrogate.oracle, found.scale / TINY_STEP
     times = np.logspace(-5, 9, 700) / quadratics.L
     parts = quadratics.error_parts(np.zeros(quadratics.d), surrogate.metric)
     flow = np.exp(-2 * np.outer(times, quadratics.curvatures)) @ parts / surrogate.initial
-    method = search.tuned(search.scale if given else scale, search.factors)
+    method = found.method_at(found.scale if given else scale)
     if given:
         method = replace(method, step_size=method.step_size / TINY_STEP)
-    *_, last = replace(surrogate, compressor=PLAIN if search.compressed else None).run(method, c.WARM_UP)
+    *_, last = replace(surrogate, compressor=PLAIN if found.scorer.space.is_compressed else None).run(method, c.WARM_UP)
     pace = float(np.interp(-last.error, -flow, times)) / (last.k * scale)
     # The real loss is steeper at the start, so the flow begins at its error.
     flow *= 1 + max(0.0, 1 / flow[0] - 1) / (1 + surrogate.L * times / 2) ** 2
     return times, flow, pace
 
 
-def _drift(search: Search, scale: float, horizon: int) -> list[Point]:
+def _drift(trials: Trials, method: Method, horizon: int) -> list[Point]:
     """Run a trial from the optimum until its error levels off."""
     trace: list[Point] = []
-    for point in search.trials.run(search.tuned(scale, search.factors), horizon, start=search.trials.optimum):
+    for point in trials.run(method, horizon, start=trials.optimum):
         trace.append(point)
         if flat(trace):
             break

@@ -12,7 +12,7 @@ from decentral.autotune.candidate import NoValues, Result
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.long_trials import STALLED, LongTrials
 from decentral.autotune.plan import Goal, Place, Plan, levels_of, seconds, tuned_steps
-from decentral.autotune.search import Search
+from decentral.autotune.space import Space
 from decentral.autotune.testbed import PRINTED_FORECAST, Subject, Testbed, as_sent, max_reference_step
 from decentral.autotune.trial import Budget, Trials
 
@@ -62,7 +62,8 @@ def _real_trials(testbed: Testbed, plan: Plan) -> Trials:
 
 def _affordable(subject: Subject, plan: Plan, trials: Trials) -> int:
     """Return the rounds of a trial within the budget."""
-    Search(Formulas(subject.method, subject.facts), trials)  # It measures the price of a round.
+    space = Space(Formulas(subject.method, subject.facts))
+    trials.measure_price(space.method_at(space.origin))
     return trials.horizon_within(LONG_SECONDS / plan.trials, c.LONG_POINTS)
 
 
@@ -86,11 +87,12 @@ def _best(testbed: Testbed, plan: Plan, real: Trials) -> Result:
         horizon = min(horizon, c.STABILITY_HORIZON)
         if is_auto(method, "step_size"):
             method = replace(method, step_size=usual.step_size)
-    start = Search(testbed.formulas(method), trials, max_reference_step(method, facts.d))
-    long = LongTrials(start, plan.goal, max_scale)
-    cost, factors, errors = long.best(horizon)
-    if cost == math.inf or errors[max(errors)] >= 1:
+    space = Space(testbed.formulas(method), max_reference_step(method, facts.d))
+    long = LongTrials(space, trials, plan.goal, max_scale)
+    best = long.best(horizon)
+    if best is None or long.errors[max(long.errors)] >= 1:
         return NoValues.DIVERGED
+    point, cost = best
     if plan.uncompressed is not None and cost > horizon:
         return NoValues.TOO_SHORT
 
@@ -101,11 +103,11 @@ def _best(testbed: Testbed, plan: Plan, real: Trials) -> Result:
         rounds = cost
         if cost > horizon:  # The best constant step size for T rounds is about log(T) / T.
             rounds = subject.setup.rounds or 0
-            factors = long.slowed(factors, (horizon / rounds) ** 0.75)
+            point = long.slowed(point, (horizon / rounds) ** 0.75)
             derivation = "shortened for the length of the run"
     has_all_noise = not facts.stochastic or (trials.sampled and testbed.has_all_samples(trials.oracle.problem))
     is_rough = cost > PRINTED_FORECAST * horizon or not has_all_noise
-    return replace(testbed.candidate(long.tuned(factors), rounds, is_rough), derivation=derivation)
+    return replace(testbed.candidate(space.method_at(point), rounds, is_rough), derivation=derivation)
 
 
 def _target_above_floor(target: Mapping[str, float], goal: Goal | None, mu: float) -> Mapping[str, float]:

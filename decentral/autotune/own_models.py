@@ -17,6 +17,7 @@ from decentral import logs
 from decentral.algorithms.abilities import should_agree
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
+from decentral.autotune import progress
 from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
 from decentral.autotune.method import Method
 from decentral.autotune.surrogate import gradients_at
@@ -118,6 +119,7 @@ class Scorer:
         early = math.inf
         for k, state in rounds(trial, count):
             self.rounds_spent += 1
+            progress.count_round()
             if trial.hood.max(np.array([float(has_failed(trial))]))[0]:
                 return FAILED
             if rival is not None and scored and k == count // 3:
@@ -145,6 +147,7 @@ class Scorer:
         errors = []
         for k, state in rounds(trial, count):
             self.rounds_spent += 1
+            progress.count_round()
             if (count - k) % 5:
                 continue
             errors.append(error(trial, trial.hood.take(state.x), self.L) / first)

@@ -1,4 +1,4 @@
-"""`Strategy.PATTERN`: a pattern search (`search`) with short trials, whose rounds to the target are forecast (`score`).
+"""`Strategy.PATTERN`: a `compass` search with `short_trials`, whose rounds to the target are forecast (`score`).
 
 A formula knows only L, the largest curvature anywhere. The curvature at the optimum may be far smaller, and the best
 multiple of 1/L depends on the method, the graph, the compressor and the data. So the trials run the method's own `round`.
@@ -11,16 +11,20 @@ too short to tell, the surrogate decides, and a formula accounts for the noise.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from dataclasses import replace
 
-from decentral.algorithms.base import local_steps_of
+from decentral.algorithms.amplifiers import REFERENCE, STEP
+from decentral.algorithms.base import PLAIN, local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.autotune import checks, error_floor, sampling_noise, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.candidate import WITH_MARGIN, Candidate, NoValues, Result
+from decentral.autotune.compass import Directions, Move, Values, both_ways
 from decentral.autotune.method import Method
 from decentral.autotune.plan import TELLING_PASSES, Place, Plan, seconds
-from decentral.autotune.search import Search
+from decentral.autotune.short_trials import Best, ShortTrials
+from decentral.autotune.space import Space
 from decentral.autotune.testbed import PRINTED_FORECAST, Subject, Testbed, as_sent, max_reference_step
 from decentral.autotune.trial import Budget, Trials
 from decentral.estimators import Full, Oracle
@@ -30,14 +34,18 @@ TELLING_FORECAST = 4
 MIN_BUDGET_ROUNDS = (300, 1500)
 """The budget is raised to cover at least this many rounds: with up to `FEW_AGENTS` agents, and with more."""
 SEARCH_SHARE, CONFIRM_SHARE = (0.6, 0.75), (0.45, 0.9)
-"""The shares of the remaining budget for the pattern search and for `confirm_forecast`.
+"""The shares of the remaining budget for the search and for its confirmation.
 
 The first of each pair applies on the surrogate. The second applies with stochastic gradients, where no check follows.
 """
 FLOOR_SEARCH_SHARE = 0.35
-"""The pattern search's share for a method with an error floor: most of the budget goes to measuring the floor."""
+"""The search's share for a method with an error floor: most of the budget goes to measuring the floor."""
 STABILITY_SHARE = 0.3
 """A trial of `sampling_noise` may cost this share of the budget of a search."""
+FORECAST_MISS, SURROGATE_MISS = 1.5, 1.3
+"""If a trial needs these multiples of the predicted rounds, the forecast or the surrogate was wrong."""
+SCALE_ONLY = [both_ways([{STEP: 2.0}])]
+AFTER_MISS = [[{STEP: 2**-0.25}, {STEP: 0.5}, {STEP: 2.0}]]
 FOR_MINIBATCHES = "adapted to the noise of minibatches"
 
 
@@ -61,16 +69,16 @@ def _by_own_gradients(subject: Subject) -> Result:
     if testbed is None:
         return NoValues.AT_OPTIMUM
     best = _best(testbed)
-    if best.rounds == math.inf:
+    if best is None:
         return NoValues.DIVERGED
     found = _candidate(testbed, best)
     if method.floor:
         return found
-    reach = best.rounds / best.horizon
+    reach = best.rounds / best.scorer.horizon
     if not facts.stochastic:
         return replace(found, is_rough=bool(reach > c.RELIABLE_FORECAST))
 
-    passes = best.horizon * local_steps_of(replace(method, **found.numbers)) * facts.batch / facts.samples
+    passes = best.scorer.horizon * local_steps_of(replace(method, **found.numbers)) * facts.batch / facts.samples
     has_stale_table = facts.estimator == "saga" and passes < TELLING_PASSES
     if reach > TELLING_FORECAST or (has_stale_table and reach > 1):
         return NoValues.TOO_SHORT
@@ -88,7 +96,7 @@ def _by_exact_gradients(subject: Subject, may_draw: bool) -> Result:
     if testbed is None:
         return NoValues.AT_OPTIMUM
     best = _best(testbed)
-    if best.rounds == math.inf:
+    if best is None:
         return NoValues.DIVERGED
     found = _candidate(testbed, best)
     has_all_samples = testbed.has_all_samples(testbed.problem)
@@ -105,76 +113,171 @@ def _fitted(subject: Subject) -> Testbed | None:
     return Testbed.fit(subject, as_sent(subject.method, subject.facts.d), Budget(seconds(subject.facts.agents)))
 
 
-def _candidate(testbed: Testbed, best: Search) -> Candidate:
-    found = testbed.candidate(best.tuned(best.scale, best.factors), best.rounds)
-    if found.numbers in best.tried:
+def _candidate(testbed: Testbed, best: Best) -> Candidate:
+    found = testbed.candidate(best.method_at(best.scale), best.rounds)
+    if best.is_tried:
         return found
     return replace(found, derivation=WITH_MARGIN)
 
 
-def _best(testbed: Testbed) -> Search:
-    """Return the finished search. Its rounds are infinite if nothing has converged."""
+def _best(testbed: Testbed) -> Best | None:
+    """Run the phases of the search. Return None if nothing converges."""
     method, facts = testbed.subject.method, testbed.subject.facts
     trials = testbed.model
     if facts.stochastic:
         trials = testbed.sampled_trials(every=1)
-    best = Search(testbed.formulas(method), trials, max_reference_step(as_sent(method, facts.d), facts.d))
+    space = Space(testbed.formulas(method), max_reference_step(as_sent(method, facts.d), facts.d))
+    trials.measure_price(space.method_at(space.origin))
     if trials.round_price == math.inf:  # Not even the first round runs.
-        return best
+        return None
     min_rounds = MIN_BUDGET_ROUNDS[facts.agents > c.FEW_AGENTS]
     trials.budget.raise_to(trials.budget.spent + min_rounds * trials.round_price)
     if method.floor:
-        _search_with_floor(
-            best, testbed.model, testbed.real_trials(), testbed.subject.setup.rounds or 10 * c.MAX_HORIZON
-        )
+        return _best_with_floor(testbed, space, trials)
+    return _best_exact(testbed, space, trials)
+
+
+def _best_exact(testbed: Testbed, space: Space, trials: Trials) -> Best | None:
+    """Search for a method that converges to the optimum."""
+    budget = trials.budget
+    bound = None
+    if trials.sampled:
+        without_noise = replace(testbed.model, compressor=testbed.model.compressor and PLAIN)
+        without_noise.measure_price(space.method_at(space.origin))
+        bound = ShortTrials(space, without_noise, c.SHORT_HORIZON // 2)
+    budget.allow(SEARCH_SHARE[trials.sampled])
+    scorer = ShortTrials(space, trials, _first_horizon(space, trials, c.SHORT_HORIZON), bound=bound)
+    best = _with_longer_trials(scorer, scorer.improve(_starts(space), SCALE_ONLY))
+    if best is None:
+        return None
+    budget.allow(CONFIRM_SHARE[trials.sampled])
+    best = _confirmed(best)
+    budget.allow(1.0)
+    if best is None:
+        return None
+    best = best.with_scale(checks.scale_for_noise(best), best.rounds)
+    flow = checks.flow_time(best)
+    real = testbed.real_trials()
+    if trials.on_surrogate and real.measures_target:
+        best = _on_problem(best, real)
+    if best is None:
+        return None
+    return best.with_scale(checks.scale_for_graph(best, flow), best.rounds)
+
+
+def _best_with_floor(testbed: Testbed, space: Space, trials: Trials) -> Best | None:
+    """Search for a method with an error floor, which appears too late to be extrapolated."""
+    trials.budget.allow(FLOOR_SEARCH_SHARE)
+    scorer = ShortTrials(space, trials, _first_horizon(space, trials, 2 * c.SHORT_HORIZON), extrapolate=False)
+    best = scorer.improve(_starts(space), _all_directions(space))
+    trials.budget.allow(1.0)
+    if best is None or (trials.sampled and best.rounds < scorer.horizon):  # It has reached the target on the problem.
         return best
-    if facts.stochastic:
-        best.bound_by(testbed.model)
-    _search_exact(best, testbed.real_trials())
+    real = testbed.real_trials()
+    method = best.method_at(best.scale)
+    real.measure_price(method)
+    # The floor can be measured on the real problem only if the approximate optimum is well below the target.
+    is_accurate = real.measures_target and next(real.run(method, 0, start=real.optimum)).error < 0.3 * real.level
+    floor_trials = real
+    if real.affordable < 1.5 * c.SHORT_HORIZON or not is_accurate:
+        floor_trials = testbed.model
+        floor_trials.measure_price(method)
+    max_rounds = testbed.subject.setup.rounds or 10 * c.MAX_HORIZON
+    best = best.with_scale(*error_floor.balance(best, floor_trials, testbed.model, max_rounds))
+    if best.rounds < max_rounds and real.measures_target:
+        checked = _on_problem(best, real)
+        if checked is not None and checked.rounds <= checked.scorer.horizon:
+            return checked
     return best
 
 
-def _search_exact(search: Search, real: Trials) -> None:
-    """Run the phases of the search for a method that converges to the optimum."""
-    trials, budget = search.trials, search.trials.budget
-    budget.allow(SEARCH_SHARE[not trials.on_surrogate])
-    search.start()
-    search.extend_horizon()
-    if search.rounds == math.inf:
-        return
-    search.poll_fields()
-    budget.allow(CONFIRM_SHARE[not trials.on_surrogate])
-    search.confirm_forecast()
-    budget.allow(1.0)
-    search.take(checks.scale_for_noise(search), search.rounds)
-    if search.rounds == math.inf:
-        return
-    flow = checks.flow_time(search)
-    if trials.on_surrogate and real.measures_target:
-        search.use(real)
-        search.check_on_problem(real)
-    search.take(checks.scale_for_graph(search, flow), search.rounds)
+def _first_horizon(space: Space, trials: Trials, longest: int) -> int:
+    horizon = min(max(trials.affordable / 10, 1.5 * c.WARM_UP), longest)
+    # A compression reference needs about 1 / reference_step rounds to follow the model.
+    return int(max(horizon, min(15 / space.max_reference_step, trials.affordable / 6)))
 
 
-def _search_with_floor(search: Search, model: Trials, real: Trials, max_rounds: int) -> None:
-    """Run the phases of the search for a method with an error floor, whose run has `max_rounds` rounds."""
-    model.budget.allow(FLOOR_SEARCH_SHARE)
-    search.start()
-    if search.rounds == math.inf:
-        return
-    search.poll_fields()
-    model.budget.allow(1.0)
-    if search.trials.sampled and search.rounds < search.horizon:  # it has reached the target on the real problem
-        return
-    search.use(real)
-    # The floor can be measured on the real problem only if the approximate optimum is well below the target.
-    method = search.tuned(search.scale, search.factors)
-    accurate = real.measures_target and next(real.run(method, 0, start=real.optimum)).error < 0.3 * real.level
-    if real.affordable < 1.5 * c.SHORT_HORIZON or not accurate:
-        search.use(model)
-    search.take(*error_floor.balance(search, model, max_rounds))
-    if search.rounds < max_rounds and real.measures_target:
-        search.check_on_problem(real)
+def _starts(space: Space) -> Iterator[Values]:
+    """Yield the points to start from. The formulas assume a flat loss, so compressed runs first try the full mixing."""
+    if space.is_compressed:
+        facts = space.formulas.facts
+        usual, uncompressed = space.method.tuned(facts), replace(space.method, compressor=PLAIN).tuned(facts)
+        mixing = [name for name in space.fields if name != REFERENCE]
+        yield space.origin | {name: getattr(uncompressed, name) / getattr(usual, name) for name in mixing}
+    yield from space.steps_back(space.origin)
+
+
+def _all_directions(space: Space) -> Directions:
+    """Each key moves alone. The best values lie along the stability limit, so each also rises together with the scale."""
+    alone = [{STEP: 0.5}, *({name: 2.0} for name in space.fields)]
+
+    def with_scale(scale: float, factor: float) -> list[Move]:
+        return [{STEP: scale, name: factor} for name in space.fields]
+
+    return [
+        both_ways(alone) + with_scale(2.0, 2.0),
+        both_ways(alone[:1], 1 / 2)
+        + both_ways(alone[:1], 1 / 4)
+        + both_ways(alone[1:], 1 / 2)
+        + with_scale(2**0.25, 2**0.5),
+    ]
+
+
+def _with_longer_trials(scorer: ShortTrials, first: Best | None) -> Best | None:
+    """Move all keys, with longer trials if the budget allows: with large step sizes x̄ starts fast and may slow down."""
+    space, trials = scorer.space, scorer.trials
+    if first is None:
+        horizon = min(c.LONG_HORIZON, trials.affordable // 4)
+        return replace(scorer, horizon=horizon).improve(space.steps_back(space.origin), _all_directions(space))
+    candidates = 6 + 3 * len(space.fields)
+    if first.rounds > c.RELIABLE_FORECAST * scorer.horizon:
+        candidates = 7
+    longest = c.LONG_HORIZON
+    if trials.metric and first.rounds < c.MAX_HORIZON:
+        longest = c.MAX_HORIZON
+    horizon = min(trials.affordable // candidates, longest)
+    if horizon > 1.5 * scorer.horizon and c.HOLD * first.rounds + c.WARM_UP > scorer.horizon:
+        scorer = replace(scorer, horizon=horizon)
+    return scorer.improve_on(first, _all_directions(space))
+
+
+def _confirmed(best: Best) -> Best | None:
+    """Run the best point for the predicted rounds with another seed, and move the scale for as long as it is much slower.
+
+    A forecast is too optimistic if a slowly decaying part of the error was still small in the short trials.
+    """
+    scorer = best.scorer
+    affordable = scorer.trials.affordable / (1.5 if scorer.space.is_compressed else 2.5)
+    horizon = min(max(2 * best.rounds, c.SHORT_HORIZON), affordable)
+    if horizon < min(scorer.horizon, best.rounds):
+        return best
+    scorer = replace(scorer, horizon=int(horizon), seed=2, min_rounds=best.rounds)
+    checked = scorer.improve_on(best, [])
+    if checked is None or checked.rounds < FORECAST_MISS * best.rounds or not checked.is_tried:
+        return checked
+    moved = scorer.improve([checked.point], AFTER_MISS)
+    return _confirmed(moved or checked)
+
+
+def _on_problem(best: Best, real: Trials) -> Best | None:
+    """Search on with trials that run until the target on the real problem, if the budget allows.
+
+    A loss may be steeper at the start than at the optimum, where the surrogate is fitted.
+    """
+    real.measure_price(best.method_at(best.scale))
+    if real.affordable < 3 * best.rounds:
+        return best
+    horizon = int(min(3 * best.rounds + c.SHORT_HORIZON, real.affordable / 2.3))
+    scorer = replace(best.scorer, trials=real, horizon=horizon, extrapolate=False)
+    checked = scorer.improve_on(best, [])
+    if checked is None or not checked.is_tried:
+        return checked
+    _, fine = _all_directions(scorer.space)
+    if checked.rounds < SURROGATE_MISS * best.rounds:
+        return scorer.improve([checked.point], [fine])
+    # All scales that are too large may end in cycles with similar rounds.
+    smaller = [{STEP: 1 / divisor} for divisor in (2, 4, 8)]
+    return scorer.improve([checked.point], [smaller, fine])
 
 
 def _with_noise(found: Candidate, tuned: Method, facts: Facts, sample_smoothness: float) -> Candidate:

@@ -11,15 +11,15 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from decentral.algorithms.abilities import exchanges_mean, is_isolated
-from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
+from decentral.algorithms.amplifiers import REFERENCE, STEP, is_strong, mixing_field
+from decentral.algorithms.base import PLAIN, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
 from decentral.algorithms.run_length import UNLIMITED
-from decentral.algorithms.stability import typical_variance
 from decentral.autotune import constants as c
 from decentral.autotune import surrogate
 from decentral.autotune.method import Method, method_of
-from decentral.autotune.search import biased_gossip
+from decentral.autotune.space import open_keys
 from decentral.errors import counted
 from decentral.estimators import LOCAL
 from decentral.kinds import kind_of
@@ -28,8 +28,6 @@ from decentral.metrics.names import WORST
 from decentral.problems.consensus import Consensus
 from decentral.problems.quadratic import Quadratic
 
-STEP = "step_size"
-REFERENCE = "reference_step"
 MAX_RESTARTS = 3
 TRIAL_LENGTHS = (100, 300, 1000)
 """A long trial has the most of these rounds that the run has. With few lengths, similar runs share their step sizes."""
@@ -47,8 +45,6 @@ MAX_LOCAL_STEPS = 200
 """The most local steps of a search on a convex problem. Trials make them one by one, without the run's compiled call."""
 SPARSE_ROW = 100
 """The number of entries that a sparse sample counts toward `MAX_SAMPLED_ENTRIES`."""
-STRONG_VARIANCE = 0.25
-"""The typical variance ω from which compression noise can outweigh sampling noise. `eden:2` has 0.13, and `eden:1` 0.57."""
 STRONG_RESTARTS = 5
 """The most restarts under strong compression."""
 NOISY_ROUNDS = 300
@@ -148,7 +144,7 @@ class Plan:
 def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     """Return the plan for the method of a setup. `target` has the levels of the metrics at which the run ends."""
     method = method_of(setup)
-    keys = tuple(name for name in (STEP, *c.FIELDS) if is_auto(method, name))
+    keys = open_keys(method, facts.d)
     if not keys:
         return Plan('no step size is "auto"')
     if has_long_rounds(setup):
@@ -290,7 +286,7 @@ def _without_optimum(setup: Setup, facts: Facts) -> Plan:
     if isinstance(setup.problem, Consensus):
         why = "consensus has no loss"
         names = [name for name in names if name != STEP]
-    keys = tuple(name for name in names if is_auto(method, name))
+    keys = tuple(name for name in names if name in open_keys(method, facts.d))
     if not keys:
         return Plan(why)
     gradients_per_round = tuned_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
@@ -336,19 +332,6 @@ def is_small(setup: Setup, facts: Facts) -> bool:
 def seconds(agents: int) -> float:
     """Return the budget of a search, in the estimated seconds of `trial.price`."""
     return float(SEARCH_SECONDS * max(1.0, agents / c.FEW_AGENTS) ** c.BUDGET_EXPONENT)
-
-
-def is_strong(method: Method, d: int) -> bool:
-    """Whether a method gossips with so much compression that its usual mixing may be unstable."""
-    compressor = compressor_of(method)
-    if biased_gossip(method, d):
-        return (compressor.delta(d) or 0.0) < 1 - c.NEGLIGIBLE_VARIANCE
-    return not method.common and compressor.relative and typical_variance(compressor, d) >= STRONG_VARIANCE
-
-
-def mixing_field(method: Method) -> str:
-    """Return the field on "auto" that weighs the neighbors' messages, or ""."""
-    return next((name for name in ("mixing_step", "dual_step") if is_auto(method, name)), "")
 
 
 def exceeds_one_rank(made: Setup, facts: Facts) -> bool:

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from decentral.algorithms.amplifiers import STEP
 from decentral.algorithms.base import Algorithm, open_choices, with_defaults
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import measured_error
+from decentral.autotune import measured_error, progress
 from decentral.autotune.draft import Draft, formula_values, ignored_auto, scalars, theory_warnings
 from decentral.autotune.method import Method
-from decentral.autotune.plan import STEP
 from decentral.autotune.restarts import Ladder
 from decentral.autotune.searches import Searches
 from decentral.experiment import Experiment
@@ -43,7 +43,8 @@ def resolve(
     facts = replace(searches.facts, published=searches.experiment.published)
     draft = Draft(searches=replace(searches, facts=facts), facts=facts)
     failed = {entry.restart: entry.parameters for entry in history if entry.restart < restart and entry.parameters}
-    _choose(draft, checkpoint, formulas, restart, list(failed.values()))
+    with progress.shown():
+        _choose(draft, checkpoint, formulas, restart, list(failed.values()))
     choice = draft.finished()
     method = replace(draft.method, **scalars(choice.parameters))
     setup = replace(

@@ -72,7 +72,7 @@ def safe_step_size(method: Method, facts: Facts, trials: Trials, seconds: float)
     compressor = trials.compressor or compressor_of(method)
     if not compressor.relative or method.personalized:  # Then y = 0 is no fixed point.
         return step_size
-    list(trials.run(method, 2))  # It measures the price of a round.
+    trials.measure_price(method)
     rounds_per_pass = facts.samples / (local_steps_of(method) * facts.batch)
     horizon = min(np.clip(PASSES * rounds_per_pass, SHORT_HORIZON, LONG_HORIZON), seconds / trials.round_price)
     if horizon < FEWEST_PASSES * rounds_per_pass:

@@ -26,12 +26,10 @@ class RoundsNeeded(NamedTuple):
     Attributes:
         rounds: The rounds to reach the level. It is inf if the trial diverged or the budget ran out.
         forecasts: The forecast that was made in each round.
-        trace: The evaluated points.
     """
 
     rounds: float
     forecasts: dict[int, float]
-    trace: tuple[Point, ...] = ()
 
 
 @dataclass
@@ -111,26 +109,26 @@ def score(
         if reached < math.inf:
             continue
         if error == math.inf or k > limit:
-            return RoundsNeeded(math.inf if error == math.inf or grows(trace) else k, race.forecasts, tuple(trace))
+            return RoundsNeeded(math.inf if error == math.inf or grows(trace) else k, race.forecasts)
         if not extrapolate and flat(trace):
             break
         if not extrapolate or k < WARM_UP:
             continue
         race.record(k, *_predict(trials, trace))
         if (rounds := race.conceded(k)) is not None:
-            return RoundsNeeded(rounds, race.forecasts, tuple(trace))
+            return RoundsNeeded(rounds, race.forecasts)
         if race.settled(k):
             break
     else:
         if k < horizon and limit < math.inf:  # the budget ran out, so the two cannot be compared
-            return RoundsNeeded(math.inf, race.forecasts, tuple(trace))
+            return RoundsNeeded(math.inf, race.forecasts)
     if grows(trace):
         rounds = math.inf
     elif reached < math.inf:
         rounds = _interpolated(trace, reached, level)
     else:
         rounds = race.predicted if extrapolate else _at_mean_rate(trace, horizon, level)
-    return RoundsNeeded(rounds, race.forecasts, tuple(trace))
+    return RoundsNeeded(rounds, race.forecasts)
 
 
 def _interpolated(trace: list[Point], reached: float, level: float) -> float:

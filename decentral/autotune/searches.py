@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, strategies
+from decentral.autotune import climb, progress, strategies
 from decentral.autotune.candidate import Candidate, NoValues, Result
 from decentral.autotune.constants import MAX_DATA_ENTRIES
 from decentral.autotune.method import method_of
@@ -115,6 +115,7 @@ class Searches:
 
     def _search(self) -> Result:
         """Run the trials of the plan. COLLECTIVE."""
+        progress.add_keys(self.plan.keys)
         if self.plan.place is Place.RANKS:
             scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
             with self.ranks.aborting(ProblemError, DivergedError):

@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.algorithms.amplifiers import is_strong
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
@@ -17,9 +18,9 @@ from decentral.autotune import surrogate
 from decentral.autotune.candidate import Candidate
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method, method_of
-from decentral.autotune.plan import aimed_metrics, is_strong, levels_of
-from decentral.autotune.search import is_nearly_exact
+from decentral.autotune.plan import aimed_metrics, levels_of
 from decentral.autotune.served import Served, ServedOracle
+from decentral.autotune.space import is_nearly_exact
 from decentral.autotune.surrogate import Losses, grad_norm_sq
 from decentral.autotune.trial import Budget, CountingOracle, Trials, gradient_price
 from decentral.estimators import Oracle

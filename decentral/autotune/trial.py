@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import compressor_of
+from decentral.autotune import progress
 from decentral.autotune.constants import DIVERGED
 from decentral.autotune.forecast import Point
 from decentral.autotune.method import Method
@@ -175,6 +176,10 @@ class Trials:
         """The rounds that the current phase can still pay for."""
         return max(0, int(self.budget.left / self.round_price))
 
+    def measure_price(self, method: Method) -> None:
+        """Run two rounds, which set `round_price`."""
+        list(self.run(method, 2))
+
     def horizon_within(self, seconds: float, points: int) -> int:
         """Return the rounds of a trial that takes these seconds with so many evaluations."""
         return int((seconds - points * self._point_price) / self.round_price)
@@ -198,6 +203,7 @@ class Trials:
         before = budget.spent
         try:
             for k, state in rounds(Setup(method, self.hood, oracle, rows, count)):
+                progress.count_round()
                 if k != due and k != count:
                     continue
                 points += 1

@@ -28,15 +28,16 @@ import numpy as np
 from decentral import estimators
 from decentral.algorithms import extrapolation
 from decentral.algorithms.abilities import uses_weights
+from decentral.algorithms.amplifiers import NEGLIGIBLE_VARIANCE, mixing_field
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.autotune import testbed
 from decentral.autotune.candidate import Candidate, NoValues
-from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
+from decentral.autotune.constants import DIGITS, MAX_AGENTS
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method, method_of
-from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
+from decentral.autotune.plan import exceeds_one_rank, has_long_rounds
 from decentral.autotune.searches import Searches
 from decentral.autotune.surrogate import Curvature
 from decentral.autotune.testbed import Subject

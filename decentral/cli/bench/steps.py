@@ -21,11 +21,11 @@ import numpy as np
 
 from decentral import experiment, runner
 from decentral.algorithms import load
+from decentral.algorithms.amplifiers import biased_gossip
 from decentral.algorithms.base import PLAIN
 from decentral.autotune.compression import progress
 from decentral.autotune.constants import FIELDS
 from decentral.autotune.forecast import crossing
-from decentral.autotune.search import biased_gossip
 from decentral.autotune.surrogate import grad_norm_sq
 from decentral.errors import DecentralError
 from decentral.loop import Setup

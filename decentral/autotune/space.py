@@ -1,0 +1,129 @@
+"""The coordinates in which a search moves the step sizes of a method.
+
+A *point* has one factor for each key on "auto". The factor of "step_size" is the *scale*: it divides the smoothness L in
+the method's formulas, so all step sizes change in their proportions. The other factors then multiply single keys.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+from decentral.algorithms.amplifiers import NEGLIGIBLE_VARIANCE, REFERENCE, STEP
+from decentral.algorithms.base import compressor_of, is_auto
+from decentral.autotune import constants as c
+from decentral.autotune.compass import Values
+from decentral.autotune.formulas import Formulas
+from decentral.autotune.method import Method
+from decentral.autotune.safer import safer
+from decentral.errors import DecentralError
+
+CEILING_OVERSHOOT = 1.4
+"""A move that exceeds a ceiling by at most this factor is clipped to it. Being below √2, it rejects moves up from a ceiling."""
+STEPS_BACK = 5
+"""How many safer values a search tries before it gives up."""
+
+
+def is_nearly_exact(method: Method, d: int) -> bool:
+    """Whether a method compresses so finely that its trials can send whole vectors, which is faster."""
+    return 0 < (compressor_of(method).omega(d) or 0) <= NEGLIGIBLE_VARIANCE and not method.floor
+
+
+def is_compressed(method: Method, d: int) -> bool:
+    """Whether the trials of a method compress their messages."""
+    return compressor_of(method).name != "identity" and not is_nearly_exact(method, d)
+
+
+def open_keys(method: Method, d: int) -> tuple[str, ...]:
+    """Return the step sizes on "auto" that have an effect on a trial. The reference of an exact message has none."""
+    unused = method.unused_keys()
+    if hasattr(method, "compressor") and not is_compressed(method, d):
+        unused = [*unused, REFERENCE]
+    return tuple(name for name in (STEP, *c.FIELDS) if is_auto(method, name) and name not in unused)
+
+
+@dataclass(frozen=True)
+class Space:
+    """The points of a search, and the methods that they stand for.
+
+    Attributes:
+        max_reference_step: The largest `reference_step` that is tried.
+        unit: The multiple of the formulas' step size at scale 1.
+    """
+
+    formulas: Formulas
+    max_reference_step: float = math.inf
+    unit: float = c.FIRST_SCALE
+
+    @property
+    def method(self) -> Method:
+        return self.formulas.method
+
+    @cached_property
+    def fields(self) -> list[str]:
+        """The coordinates besides the scale."""
+        return [name for name in open_keys(self.method, self.formulas.facts.d) if name != STEP]
+
+    @property
+    def origin(self) -> dict[str, float]:
+        """The point of the formulas."""
+        return dict.fromkeys((STEP, *self.fields), 1.0)
+
+    @cached_property
+    def is_compressed(self) -> bool:
+        return is_compressed(self.method, self.formulas.facts.d)
+
+    def method_at(self, point: Values) -> Method:
+        """Return the method with the values of a point. They keep below their ceilings, and the dual step suits the relaxation."""
+        method = self.formulas.capped(self._uncapped(point))
+        excess = self._dual_step_excess(method)
+        if excess > 1 and "dual_step" in self.fields:
+            return replace(method, dual_step=method.dual_step / excess)
+        return method
+
+    def allowed_at(self, point: Values) -> Method | None:
+        """Return the method of a point, or None if a value is out of its range."""
+        try:
+            method = self.method_at(point)
+        except (DecentralError, ArithmeticError, ValueError):
+            return None
+        if getattr(method, REFERENCE, 0.0) > self.max_reference_step:
+            return None
+        return method
+
+    def is_far_above_limit(self, point: Values) -> bool:
+        """Whether `method_at` would have to lower a value of this allowed point by much, or cannot lower it."""
+        method = self._uncapped(point)
+        if any(getattr(method, name) > CEILING_OVERSHOOT * most for name, most in self.formulas.ceilings.items()):
+            return True
+        excess = self._dual_step_excess(self.formulas.capped(method))
+        if "dual_step" in self.fields:
+            return excess > CEILING_OVERSHOOT
+        return excess > 1
+
+    def steps_back(self, point: Values) -> Iterator[Values]:
+        """Yield a point, and then ever safer ones."""
+        yield point
+        method = self.method_at(point)
+        values = {name: getattr(method, name) for name in (STEP, *c.FIELDS) if is_auto(self.method, name)}
+        for n in range(1, STEPS_BACK + 1):
+            smaller = safer(self.method, self.formulas.facts, values, n)
+            if smaller is None:
+                return
+            wanted = values | smaller
+            scale = point[STEP]
+            if STEP in values:
+                scale *= wanted[STEP] / values[STEP]
+            usual = self.formulas.tuned(self.unit * scale)
+            yield {STEP: scale} | {name: wanted[name] / getattr(usual, name) for name in self.fields}
+
+    def _uncapped(self, point: Values) -> Method:
+        method = self.formulas.tuned(self.unit * point[STEP])
+        return replace(method, **{name: getattr(method, name) * point[name] for name in self.fields})
+
+    def _dual_step_excess(self, method: Method) -> float:
+        if is_auto(self.method, "relaxation"):
+            return float(method.dual_step_excess(self.formulas.facts) or 0.0)
+        return 0.0
