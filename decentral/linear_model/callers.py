@@ -20,8 +20,8 @@ from decentral.neighborhood.ranks import Ranks
 OWN_PREPROCESSING = "own_preprocessing"
 STEP_REMEDY = (
     "Leave it out: standardize=True scales by the rows of all ranks, and fit encodes the text and categories of a frame "
-    "by itself. Or give all ranks the same fitted step in a FrozenEstimator. If all ranks read the same table, give a "
-    "random_state to its split and to each random step"
+    "by itself. Or fit the step once, and apply it on all ranks before the Pipeline. If all ranks read the same table, "
+    "give a random_state to its split and to each random step"
 )
 SEED_REMEDY = "Give it the same random_state on all ranks"
 REMEDIES = {

@@ -135,6 +135,19 @@ def test_a_scaler_is_found_behind_other_callers(world):
         cross_val_score(make_pipeline(steps.StandardScaler(), Ridge()), X, y, cv=2)
 
 
+def test_the_advice_on_a_refused_scaler_gives_the_pooled_model(world):
+    X, y = site(0)
+    X = X[["age", "dose"]]
+    own = slice(world.rank, None, world.size)
+    with pytest.raises(ValueError, match="fit the step once, and apply it on all ranks before the Pipeline"):
+        make_pipeline(steps.StandardScaler(), Ridge(alpha=20)).fit(X[own], y[own])
+
+    scaler = steps.StandardScaler().fit(X)
+    model = make_pipeline(Ridge(alpha=20)).fit(scaler.transform(X[own]), y[own])
+    right = peer.Ridge(alpha=20).fit(scaler.transform(X), y)
+    np.testing.assert_allclose(model[-1].coef_, right.coef_, atol=1e-5)
+
+
 def test_a_scaler_passes_if_it_is_frozen_or_all_ranks_have_the_whole_table(world):
     X, y = site(0)
     right = make_pipeline(on_numbers(steps.StandardScaler()), peer.Ridge(alpha=20)).fit(X, y)
