@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -50,9 +51,11 @@ if TYPE_CHECKING:
     from decentral.problems.sparse_coordinates import AnyCoordinates
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, frozen=True)
 class Setup:
     """Everything that one rank needs to run a method. Only the first three fields are required.
+
+    Its fields cannot be assigned. `dataclasses.replace` makes a copy with other values.
 
     Attributes:
         method: The method. If `facts` is given, it is replaced by a copy whose "auto" parameters are numbers.
@@ -100,18 +103,20 @@ class Setup:
 
     def __post_init__(self) -> None:
         if self.problem is None:
-            self.problem = self.oracle.problem
+            object.__setattr__(self, "problem", self.oracle.problem)
         if self.start is None:
-            self.start = np.zeros((self.hood.n, self.problem.d), self.hood.dtype)
+            object.__setattr__(self, "start", np.zeros((self.hood.n, self.problem.d), self.hood.dtype))
         if self.facts is not None:
             method: Any = self.method
-            self.method = with_defaults(replace(method, **open_choices(method)).tuned(self.facts))
-            self.warnings = list(self.method.check(self.facts))
+            object.__setattr__(self, "method", with_defaults(replace(method, **open_choices(method)).tuned(self.facts)))
+            object.__setattr__(self, "warnings", list(self.method.check(self.facts)))
 
-    def adopt(self, choice: Choice) -> None:
-        """Take the record of how the method got its values, with its warnings."""
-        self.choice = choice
-        self.warnings = choice.warnings
+    def amended(self, **fields: Any) -> Setup:
+        """Return a copy with these fields. Unlike `dataclasses.replace`, it keeps the method's values and their `choice`."""
+        other = copy(self)
+        for name, value in fields.items():
+            object.__setattr__(other, name, value)
+        return other
 
     def close(self) -> None:
         """Release the communication resources, and a task's workers. Collective: all ranks must call it."""

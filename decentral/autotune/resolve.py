@@ -50,8 +50,7 @@ def resolve(
     setup = replace(
         draft.searches.setup, method=method, parameters=choice.parameters, facts=draft.facts, expected=choice.expected
     )
-    setup.adopt(choice)
-    return setup
+    return setup.amended(choice=choice, warnings=choice.warnings)
 
 
 def _choose(

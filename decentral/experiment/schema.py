@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal
 
 import tomli_w
 from msgspec import Struct, field, to_builtins
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from decentral import algorithms, estimators, problems
 from decentral.algorithms.run_length import UNLIMITED
@@ -516,20 +516,11 @@ TOP_KEYS = tuple(key for key in Experiment.__struct_fields__ if key != "objectiv
 """The top-level keys of a file."""
 
 
-def copy_digest(source: Experiment, target: Experiment) -> None:
-    """Let `target` use the digest of `source`, which is the same configuration with its files already hashed.
-
-    `target.folder` then opens no file, which matters on a host that has only some of the agents' files.
-    """
-    for name in ("essence", "digest", "setting"):  # the cached properties that depend on the content of files
-        target.__dict__[name] = getattr(source, name)
-
-
-def adopt_essence(e: Experiment, essence: str) -> None:
-    """Let `e` use the `essence` that another rank has computed, so that it hashes no file."""
-    for name in ("digest", "setting", "contents"):  # the cached properties that follow from it
-        e.__dict__.pop(name, None)
-    e.__dict__["essence"] = essence
+def with_essence(e: Experiment, essence: str) -> Experiment:
+    """Return a copy of `e` that has this `essence`, such as that of another rank. Its `folder` opens no file."""
+    other = replace(e)
+    vars(other)["essence"] = essence  # the cache of that property
+    return other
 
 
 def _check_faults(faults: list[Fault]) -> None:

@@ -15,7 +15,7 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, own_data, written
 from decentral.experiment.assembly import Data
-from decentral.experiment.schema import BENCHMARK, BY_FORMAT, POOLED, adopt_essence
+from decentral.experiment.schema import BENCHMARK, BY_FORMAT, POOLED, with_essence
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
 from decentral.loop import Setup
@@ -87,7 +87,7 @@ def with_problem(e: Experiment, table: dict[str, Any]) -> Experiment:
 def _in_same_folder(settled: Experiment, e: Experiment) -> Experiment:
     """A host that lacks the data files could not compute a digest."""
     if "essence" in vars(e):
-        adopt_essence(settled, e.essence)
+        return with_essence(settled, e.essence)
     return settled
 
 

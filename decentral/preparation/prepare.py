@@ -222,7 +222,7 @@ def load_problem(
         device = communication.choose_device(e, ranks, for_problem=losses is None)
         if losses is None:
             source = e.kind.load(e, ranks)
-            same_code.require(e, ranks)  # Loading may have extended the import path.
+            e = same_code.require(e, ranks)  # Loading may have extended the import path.
             e = objective.for_source(e, source, graph, ranks)
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
             cleanup.enter_context(closed_on_error(hood))
@@ -232,7 +232,7 @@ def load_problem(
             local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading, can_weight))
             e = objective.with_problem(e, local.table)
         else:
-            same_code.require(e, ranks)
+            e = same_code.require(e, ranks)
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype)
             cleanup.enter_context(closed_on_error(hood))
             local = Losses(None, losses, e.problem)
@@ -268,9 +268,17 @@ def load_problem(
         if checkpoint is None and getattr(site_batches.with_largest_batch(estimator), "batch", 0) == 1:
             ranks.together(problem.refuse_single_samples)
         oracle = _oracle(e, problem, estimator, hood, ranks)
-        setup = Setup(method, hood, oracle, problem=problem, data=local.data, placement=hood.placement, f_star=f_star)
-        if not e.schedule.is_constant:
-            setup.schedule = e.schedule
+        schedule = None if e.schedule.is_constant else e.schedule
+        setup = Setup(
+            method,
+            hood,
+            oracle,
+            problem=problem,
+            data=local.data,
+            placement=hood.placement,
+            f_star=f_star,
+            schedule=schedule,
+        )
         extrapolation.check(e, setup)
         facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
         return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum, list(dict.fromkeys(warnings + logged)))
@@ -304,30 +312,37 @@ def complete(
     with host.single_threaded():
         if starts.is_file(e.x0) and checkpoint is None and not restart:  # A run that has begun keeps its start.
             ranks.share(lambda: starts.check_text(e.x0))
-        setup.start = starting_points(e, setup, ranks)
+        setup = setup.amended(start=starting_points(e, setup, ranks))
 
         resolved = loaded.resolved(kept_parameters(e, setup.method, checkpoint))
         first = checkpoint.first if checkpoint is not None else 0
-        _use(setup, resolved, e, first)
+        setup = _with_length(setup, resolved, e, first)
         results = _search_results(e, setup.method, loaded.cache, searches)
         unresolved = Searches(e, setup, loaded.facts, ranks, results)
         setup = resolve(unresolved, checkpoint, formulas, restart, history)
         if saves_time and (values := extrapolation.shorter_round(e, setup, loaded.sizes, restart)):
             setup = resolve(_with_given(unresolved, values), checkpoint, formulas, restart, history)
-        setup.extrapolate_every = extrapolation.block(e, setup, loaded.sizes, restart)
+        setup = setup.amended(extrapolate_every=extrapolation.block(e, setup, loaded.sizes, restart))
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
         if resolved.thins_out:
             every = spacing_by_work(setup.method, setup.oracle.estimator, loaded.facts, resolved.dtype, setup.weights)
             resolved = dataclasses.replace(resolved, every=every)
-        _use(setup, resolved, e, first)
+        setup = _with_length(setup, resolved, e, first)
+        warnings = list(setup.warnings)
         if e.epochs:
-            setup.warnings = setup.warnings + epochs.coverage_warnings(e, setup, loaded.sizes.tolist())
+            warnings += epochs.coverage_warnings(e, setup, loaded.sizes.tolist())
         if loaded.with_optimum and "distance_sq" in e.metrics:
-            _add_minimizer(setup, loaded.cache, loaded.facts)
-    _check_device_and_warn(setup, ranks)
-    setup.warnings = loaded.warnings + setup.warnings
-    return setup
+            x_star, doubts = _minimizer(setup, loaded.cache, loaded.facts)
+            setup = setup.amended(x_star=x_star)
+            warnings += doubts
+    if setup.hood.device is not None:
+        from decentral.self_check import gpu_kernels  # only runs on a GPU need it
+
+        warnings += gpu_kernels.check_before_rounds(setup, ranks)
+    for warning in warnings:
+        log.warning(warning)
+    return setup.amended(warnings=loaded.warnings + warnings)
 
 
 def _with_given(searches: Searches, values: dict[str, Any]) -> Searches:
@@ -338,14 +353,13 @@ def _with_given(searches: Searches, values: dict[str, Any]) -> Searches:
     return dataclasses.replace(searches.with_values(of_method), experiment=given)
 
 
-def _use(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int) -> None:
+def _with_length(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int) -> Setup:
     """After a loss of agents at round `first`, the run ends that much later, and shares are those of this length."""
     resolved = dataclasses.replace(resolved, schedule=e.schedule.in_rounds(first + resolved.rounds))
-    setup.resolved = resolved
-    setup.rounds = resolved.rounds
-    setup.rounds_per_epoch = resolved.rounds_per_epoch
-    if setup.schedule is not None:
-        setup.schedule = resolved.schedule
+    schedule = None if setup.schedule is None else resolved.schedule
+    return setup.amended(
+        resolved=resolved, rounds=resolved.rounds, rounds_per_epoch=resolved.rounds_per_epoch, schedule=schedule
+    )
 
 
 def _variant_of_losses(e: Experiment) -> tuple[object, ...]:
@@ -402,16 +416,6 @@ def _drop_unfit_data(cache: Cache, e: Experiment, data: Data | None) -> None:
         cache.clear()  # the real data set may be available next time
     elif sparse.nbytes(data.dataset.X) > MAX_DATA:
         del cache["losses"]
-
-
-def _check_device_and_warn(resolved: Setup, ranks: Ranks) -> None:
-    """Run the self-check of a GPU, and log the warnings of the set-up. COLLECTIVE."""
-    if resolved.hood.device is not None:
-        from decentral.self_check import gpu_kernels  # only runs on a GPU need it
-
-        resolved.warnings = resolved.warnings + gpu_kernels.check_before_rounds(resolved, ranks)
-    for warning in resolved.warnings:
-        log.warning(warning)
 
 
 def _graph_and_weights(
@@ -480,15 +484,16 @@ def _is_private(data: Data | None) -> bool:
     return data is not None and data.shares is not None
 
 
-def _add_minimizer(setup: Setup, cache: Cache, facts: Facts) -> None:
-    """Set `x_star`, and add a warning if there may be others. COLLECTIVE."""
+def _minimizer(setup: Setup, cache: Cache, facts: Facts) -> tuple[Array, list[str]]:
+    """Return the minimizer, and a warning if there may be others. COLLECTIVE."""
     is_private = _is_private(setup.data)
-    setup.x_star = cache.once("x_star", lambda: optimum(setup.problem, setup.hood, is_private=is_private)[0])
-    if not is_unique(setup.problem, setup.hood, setup.x_star, facts.mu, facts.L, is_private):
-        setup.warnings.append(
-            "the minimizer x* may not be unique, or may not exist. distance_sq is the distance to the point that the "
-            'reference solver found, and need not fall to zero: use "gap", or a problem with a unique minimizer'
-        )
+    x_star = cache.once("x_star", lambda: optimum(setup.problem, setup.hood, is_private=is_private)[0])
+    if is_unique(setup.problem, setup.hood, x_star, facts.mu, facts.L, is_private):
+        return x_star, []
+    return x_star, [
+        "the minimizer x* may not be unique, or may not exist. distance_sq is the distance to the point that the "
+        'reference solver found, and need not fall to zero: use "gap", or a problem with a unique minimizer'
+    ]
 
 
 def _facts(setup: Setup) -> dict[str, Any]:

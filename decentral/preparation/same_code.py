@@ -11,7 +11,7 @@ from typing import Any
 
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
-from decentral.experiment.schema import adopt_essence
+from decentral.experiment.schema import with_essence
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_loading import is_object
 from decentral.preparation.inputs import references
@@ -26,15 +26,18 @@ TEXT_FILES = ("graph.topology", "graph.weights.matrix")
 """Besides code, the line ends of the files of these keys may differ."""
 
 
-def require(e: Experiment, ranks: Ranks) -> None:
+def require(e: Experiment, ranks: Ranks) -> Experiment:
     """Raise ConfigError if a rank differs from rank 0 in more than line ends. COLLECTIVE.
 
-    Line ends change the digest of a run, so `e` gets that of rank 0, and with it the same folder.
+    Line ends change the digest of a run, so the result is `e` with that of rank 0, and with it the same folder.
     """
     if ranks.size == 1:
-        return
+        return e
     first = ranks.share(lambda: _description(e))
     ranks.together(lambda: _compare(e, first))
+    if is_object(str(e.problem.get("task", ""))):
+        return e
+    return with_essence(e, first["essence"])
 
 
 def _description(e: Experiment) -> dict[str, Any]:
@@ -106,4 +109,3 @@ def _compare(e: Experiment, first: dict[str, Any]) -> None:
         has_other_value = key in own["file_keys"] and key not in first["file_keys"]
         if has_other_value or own_keys.get(key) != first_keys.get(key):
             raise ConfigError(f"{key} = {e.settings.get(key)} {differs}: give all hosts the same files and arguments")
-    adopt_essence(e, first["essence"])

@@ -16,7 +16,7 @@ from decentral.errors import ConfigError, listed
 from decentral.experiment import Experiment, memory, own_data, starts
 from decentral.experiment.assembly import Data, build_graph, keeps_numbers, needs_dense, notes_on_keys, with_targets
 from decentral.experiment.graphs import topologies
-from decentral.experiment.schema import adopt_essence, copy_digest
+from decentral.experiment.schema import with_essence
 from decentral.experiment.site_files import SiteTable, combined, site_digests
 from decentral.graph import Graph
 from decentral.neighborhood import place
@@ -29,18 +29,11 @@ log = logs.Logger(__name__)
 
 def agreed(e: Experiment, ranks: Ranks) -> Experiment:
     """Return the `hashed` experiment, once all ranks are known to have its code and the name of its folder. COLLECTIVE."""
-    found = hashed(e, ranks)
-    same_code.require(found, ranks)
-    if found is not e:
-        copy_digest(found, e)
-    return found
+    return same_code.require(hashed(e, ranks), ranks)
 
 
 def hashed(e: Experiment, ranks: Ranks) -> Experiment:
-    """Return the experiment with the digest of all sites' files, or of a common file from rank 0. COLLECTIVE.
-
-    `e` gets the same digest, so that its `folder` opens no file.
-    """
+    """Return the experiment with the digest of all sites' files, or of a common file from rank 0. COLLECTIVE."""
     if ranks.size > 1:
         if len(set(ranks.all_gather(sites.is_per_agent(e.data)))) > 1:
             raise ConfigError("only some ranks have data.per_rank, or {agent} in data.path: give it to all of them")
@@ -48,7 +41,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     if not sites.is_per_agent(e.data):
         if ranks.size > 1 and ranks.share(lambda: "path" in e.data or starts.is_file(e.x0)):
             with suppress(ConfigError):  # Whatever needs the file reports it.
-                adopt_essence(e, ranks.share(lambda: e.essence))
+                return with_essence(e, ranks.share(lambda: e.essence))
         return e
 
     def nodes() -> tuple[Array, Array, list[str]]:
@@ -68,8 +61,8 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     table.own_agents = agents[own].tolist()
     found = replace(e, data=table)
     if ranks.share(lambda: starts.is_file(e.x0)):
-        adopt_essence(found, ranks.share(lambda: found.essence))
-    ranks.together(lambda: copy_digest(found, e))
+        return with_essence(found, ranks.share(lambda: found.essence))
+    ranks.together(lambda: found.essence)  # It reads the other files that the configuration names.
     return found
 
 

@@ -26,6 +26,7 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, Notice, Topic, several
 from decentral.experiment import Experiment
 from decentral.experiment.from_python import as_experiment
+from decentral.experiment.schema import with_essence
 from decentral.experiment.site_files import SiteTable
 from decentral.launcher import launched
 from decentral.loop import Setup
@@ -408,9 +409,9 @@ class Driver:
             loaded, start, restart=self.restart, searches=self._searches, history=self.history, saves_time=self.is_fit
         )
         if start is not None:
-            setup.first = start.first
+            setup = setup.amended(first=start.first)
             if self.left is not None:
-                setup.start = self.left.common(setup)
+                setup = setup.amended(start=self.left.common(setup))
                 setup.oracle.statistics = self.left.statistics
             elif start.data != data_name(setup):
                 raise start.unusable(f'was computed on "{start.data}", and the data are "{data_name(setup)}" now')
@@ -488,4 +489,4 @@ class Driver:
         if ranks.rank == 0:
             lost = several("rank", ranks.before[2], "was", "were")
             log.info(f"{lost} lost in set-up; {ranks.size} continue, and no agent is lost")
-        self.experiment = replace(e, transport=replace(e.transport, placement="block"))
+        self.experiment = with_essence(replace(e, transport=replace(e.transport, placement="block")), e.essence)

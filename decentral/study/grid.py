@@ -524,8 +524,7 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
     if prepared.facts and not e.has_auto_rounds:  # Otherwise the set-up has included the search.
         method, _ = e.method()
         choices = open_choices(method)
-        prepared.method = with_fields(method, **choices)
-        plan = make_plan(prepared, prepared.facts, e.target)
+        plan = make_plan(prepared.amended(method=with_fields(method, **choices)), prepared.facts, e.target)
         seconds += (plan.seconds + pace * plan.trials * plan.rounds) * (1 + 2 * len(choices))
     # the first message of some methods is longer than the others
     return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (last - ran))

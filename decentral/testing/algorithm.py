@@ -411,10 +411,9 @@ def _overlap(method: Any, case: Case, count: int) -> list[str]:
         return []
 
     def history(hood: Neighborhood, complete: bool) -> list[dict[str, Array]]:
-        setup = case.setup(method, hood)
-        setup.rounds = count
+        setup = case.setup(method, hood).amended(rounds=count)
         if hasattr(method, "step_size") and declared(method, "step_units") is not None:
-            setup.schedule = Schedule(cosine=count)  # Its rescaling of the state is deferred too.
+            setup = setup.amended(schedule=Schedule(cosine=count))  # Its rescaling of the state is deferred too.
         seen = []
         for k, state in rounds(setup, complete=complete):
             # A run records these without waiting for the exchange.

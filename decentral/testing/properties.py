@@ -104,7 +104,7 @@ def _rest(method: Any) -> list[str]:
     case = Case(method, d=PARAMETERS)
     case.x0[:] = case.x0[0]
     setup = _small_run(method, case)
-    setup.oracle = _ZeroOracle(setup.problem, Full(), setup.hood.agents)
+    setup = setup.amended(oracle=_ZeroOracle(setup.problem, Full(), setup.hood.agents))
     moved = np.abs(_iterates(setup) - setup.start).max()
     if moved <= ROUNDING:
         return []
@@ -162,8 +162,8 @@ def _network_run(method: Any) -> Setup:
     ranks = Ranks()
     setup = build(experiment, ranks)
     assert setup.facts is not None
-    setup.method = method  # An experiment can name a method, but cannot hold an instance.
-    searches = Searches(experiment, replace(setup, facts=None), setup.facts, ranks, cache={})
+    # An experiment can name a method, but cannot hold an instance.
+    searches = Searches(experiment, replace(setup, method=method, facts=None), setup.facts, ranks, cache={})
     return resolve(searches, checkpoint=None, formulas=False, restart=0)
 
 

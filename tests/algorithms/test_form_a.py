@@ -19,7 +19,7 @@ def test_the_references_have_their_gains(keys, gain):
     method = {"name": "lt-admm-cc", "form": "A", "local_steps": TAU, "step_size": GAMMA, "dual_step": BETA}
     method |= {"penalty": RHO, "reference_step": ETA, "compressor": "top-k:2"}
     setup = decentral.setup(decentral.parse({"graph": "star:4", "problem": "quadratic", "algorithm": method | keys}))
-    setup.start = np.random.default_rng(0).standard_normal(setup.start.shape)
+    setup = setup.amended(start=np.random.default_rng(0).standard_normal(setup.start.shape))
     arcs = list(zip(setup.graph.tail.tolist(), setup.graph.head.tolist(), strict=True))
     x, u = setup.start.copy(), setup.start.copy()
     z = {(i, j): RHO * x[i] for i, j in arcs}

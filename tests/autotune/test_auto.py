@@ -212,7 +212,7 @@ def test_the_error_is_the_loss_if_the_smoothness_is_unknown() -> None:
     def loss(points: Any) -> Any:
         return 5 * np.linalg.norm(points - goal, axis=1)
 
-    made.problem = SimpleNamespace(loss_sums=loss)
+    made = made.amended(problem=SimpleNamespace(loss_sums=loss))
     found = compression._rounds(made, methods, [1.0, 1.0], np.nan, 60.0)
     np.testing.assert_allclose([rounds for rounds, _ in found], [2 * m.rounds for m in methods], rtol=1e-6)
 
@@ -221,7 +221,7 @@ def test_the_error_is_the_loss_if_the_smoothness_is_unknown() -> None:
             s.x = np.outer([0.0, 1.25, 1.25, 1.25, 1.25], goal)  # x̄ is optimal, but agent 0 stays at zero
             return s
 
-    made.rounds = 20
+    made = made.amended(rounds=20)
     assert compression._rounds(made, [Apart(0.1)], [1.0], np.nan, 60.0) == []
 
 

@@ -141,3 +141,12 @@ def test_another_seed_inherits_what_it_does_not_change(monkeypatch: pytest.Monke
     assert made(0.2, "sorted", 1).f_star != first.f_star and len(tried) == 2
     others = made(0.2, "iid", 1), made(0.2, "iid", 2)
     assert len(tried) == 4 and others[0].f_star != others[1].f_star
+
+
+def test_a_setup_does_not_change_after_its_construction() -> None:
+    made = decentral.setup(experiment.parse(TABLE), formulas=True)
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        made.rounds = 3
+    shorter = made.amended(rounds=3)
+    assert (made.rounds, shorter.rounds) == (30, 3)
+    assert shorter.method is made.method and shorter.choice is made.choice

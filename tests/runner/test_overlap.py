@@ -142,7 +142,7 @@ def test_a_subclass_with_its_own_round_sees_complete_rounds(tmp_path):
             return s
 
     setup = decentral.setup(configured(tmp_path, DEFERRING["form E"]))
-    setup.method = Reading(**vars(setup.method))
+    setup = setup.amended(method=Reading(**vars(setup.method)))
     assert len(list(decentral.rounds(setup, complete=False))) == 13
     setup.close()
 

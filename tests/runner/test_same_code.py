@@ -69,8 +69,10 @@ def test_line_ends_are_no_difference():
     if ranks.rank == 1:
         write(line_end="\r\n")
     e = decentral.load("job.toml")
-    assert decentral.run(e).status == "finished"
-    assert len(set(ranks.all_gather(e.digest))) == 1
+    outcome = decentral.run(e)
+    assert outcome.status == "finished"
+    assert len(set(ranks.all_gather(outcome.own_folder.name))) == 1
+    assert e.digest == decentral.load("job.toml").digest  # The run has left the configuration as it was.
 
 
 def test_a_record_accepts_code_with_other_line_ends():

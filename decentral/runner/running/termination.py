@@ -7,6 +7,7 @@ from typing import Any, NoReturn
 
 from decentral import logs
 from decentral.data.rank_samples import is_per_rank
+from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.site_files import SiteTable
 from decentral.transport import finalization
@@ -56,9 +57,10 @@ def _samples(experiment: Experiment) -> str:
 
 
 def _is_same(experiment: Experiment, previous: Experiment) -> bool:
-    if is_per_rank(experiment.data):
+    try:
+        return experiment.digest == previous.digest
+    except ConfigError:  # The digest needs the data of other ranks.
         return experiment.settings == previous.settings
-    return experiment.digest == previous.digest
 
 
 def _without_length(experiment: Experiment) -> dict[str, Any]:

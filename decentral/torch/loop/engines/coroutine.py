@@ -92,12 +92,13 @@ class Rounds:
         oracle: Any = self
         setup, checkpoint = replace(setup, oracle=oracle, rounds=None), None
         if saved is not None and saved["round"] < 0:
-            setup.start, self.again = saved["arrays"]["x"], [*map(self.hood.give, saved["given"])]
+            setup = setup.amended(start=saved["arrays"]["x"])
+            self.again = [*map(self.hood.give, saved["given"])]
         elif saved is not None:
             none = np.zeros(setup.graph.n_agents, np.int64)
             checkpoint = Checkpoint(saved["round"], 0.0, 0, 0.0, 0, {}, {}, evaluations=none, sizes=none)
             # The saved arrays replace the result of the method's `init`, so it gets zeros as its start and its gradients.
-            setup.start = np.zeros_like(setup.start)
+            setup = setup.amended(start=np.zeros_like(setup.start))
             self.again = [self.hood.give(np.zeros_like(self.at))] * 2
         with np.errstate(over="ignore", invalid="ignore"):
             for done, (self.k, self.state) in enumerate(rounds(setup, checkpoint=checkpoint)):

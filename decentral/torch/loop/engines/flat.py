@@ -90,10 +90,10 @@ class FlatEngine(Engine):
         # itself, and 4 bits an entry harm a pretrained one. Methods that make models sparse need the model itself.
         if self.has_optimizer and not setup.method.sparse:
             self.origin = start
-            setup.start = np.zeros(start.shape, self.hood.dtype)
+            setup = setup.amended(start=np.zeros(start.shape, self.hood.dtype))
         else:
             self.origin = torch.zeros_like(start[:, :1])
-            setup.start = start.cpu().numpy()
+            setup = setup.amended(start=start.cpu().numpy())
         if saved:
             self.origin = saved["origin"].to(start, copy=True)
             arrays = {name: t.numpy().copy() for name, t in saved["arrays"].items()}
