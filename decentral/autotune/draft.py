@@ -7,13 +7,12 @@ import math
 import time
 from collections.abc import Mapping
 from dataclasses import MISSING, dataclass, field, fields, replace
-from itertools import islice
 from typing import Any
 
 from decentral import compressors, logs
 from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
-from decentral.algorithms.amplifiers import STEP, biased_gossip
+from decentral.algorithms.amplifiers import STEP, biased_gossip, fragile_key
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices
 from decentral.algorithms.choice import Choice, Origin, Source
 from decentral.algorithms.facts import Facts
@@ -22,7 +21,8 @@ from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.plan import Goal
-from decentral.autotune.restarts import FORMULAS, Ladder, candidates
+from decentral.autotune.restarts import Ladder
+from decentral.autotune.safer import safer
 from decentral.autotune.searches import Searches
 from decentral.errors import ConfigError, DivergedError, Notice, ProblemError, Topic
 from decentral.estimators import LOCAL
@@ -53,7 +53,7 @@ class Draft(Choice):
     searches: Searches
     facts: Facts
     formulas: dict[str, Any] = field(default_factory=dict)
-    first: Candidate = FORMULAS
+    first: Candidate = field(default_factory=lambda: Candidate({}))
 
     @property
     def method(self) -> Method:
@@ -253,9 +253,13 @@ class Draft(Choice):
 
     def restart(self, step: int, origin: Origin) -> None:
         """Replace the step sizes of the first attempt by those that are so many steps more careful."""
-        *_, candidate = islice(candidates(self.searches, self.first, self.formulas), step + 1)
-        numbers = {name: self.formulas[name] for name in self.first.numbers} | candidate.numbers
-        self._take_candidate(replace(candidate, numbers=numbers), dict.fromkeys(numbers, origin))
+        searches = self.searches
+        numbers = searches.ranks.share(lambda: safer(self.method, searches.facts, self.parameters, step)) or {}
+        slowdown = 2.0**step
+        if STEP in numbers:
+            slowdown = max(slowdown, self.parameters[STEP] / numbers[STEP])
+        expected = self.expected and self.expected * slowdown
+        self._take_candidate(Candidate(numbers, expected, is_rough=True), dict.fromkeys(numbers, origin))
         self.first = replace(self.first, derivation="before the restart changed other values")
 
     def apply_factors(self) -> None:
@@ -390,8 +394,8 @@ def ignored_auto(values: dict[str, Any], why: str) -> str:
 
 
 def _has_other_values(searches: Searches, numbers: Mapping[str, Any]) -> bool:
-    """Whether a restart would change these values. Its last resort is the formulas. COLLECTIVE."""
-    if searches.plan.fragile_key or searches.plan.finds_rate:
+    """Whether these values deserve a restart. Those of the formulas do only where they are a guess. COLLECTIVE."""
+    if fragile_key(method_of(searches.setup), searches.facts) or searches.plan.finds_rate:
         return True
     setup = searches.setup
     formulas = searches.ranks.share(lambda: formula_values(method_of(setup), searches.facts, str(setup.hood.dtype)))
