@@ -1,7 +1,7 @@
 """The constants that several searches share. All others lie with their user.
 
-They are empirical. `python -m tests.autotune.ablation` measures the step-size search on fixed cases. See `search` for the
-terms scale, field and candidate. A digit is a tenfold reduction of the error.
+They are empirical. `python -m tests.autotune.ablation` measures the step-size search on fixed cases. See `space` for the
+terms point and scale. A digit is a tenfold reduction of the error.
 """
 
 FEW_AGENTS, BUDGET_EXPONENT = 64, 0.75
@@ -10,8 +10,6 @@ MAX_AGENTS = 1024
 """The largest graph that gets a search: on larger ones the affordable rounds show too little."""
 DIGITS = 10.0
 """Digits by which the error must fall if the run has no target for the average model."""
-NEGLIGIBLE_VARIANCE = 0.01
-"""The relative variance ω up to which a compressor does not change the rounds, so the search omits it."""
 DIRECTIONS = (64, 32, 16)
 """The surrogate's rank: d if d is at most the first value, else the second, or the third if the Hessians are too large."""
 POWER_ITERATIONS = 7
@@ -44,8 +42,6 @@ RELIABLE_FORECAST = 10
 """A forecast is reliable up to this multiple of the horizon. Beyond it, longer trials matter more than more candidates."""
 REFERENCE_LIMIT = 1.25
 """The limit of λ in the update u ← u + λ C(v − u) of a reference, as a multiple of the best λ. At 2, u no longer tracks v."""
-STRONG_RESTART_DIVISOR = 4
-"""Under strong compression, each restart divides the mixing by this. It may need a thousandth."""
 LONG_TRIALS = 25
 """The rounds of the whole search, as a multiple of the horizon. Most trials end early."""
 STABILITY_HORIZON = 400

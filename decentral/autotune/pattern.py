@@ -20,7 +20,7 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune import checks, error_floor, sampling_noise, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.candidate import WITH_MARGIN, Candidate, NoValues, Result
-from decentral.autotune.compass import Directions, Move, Values, both_ways
+from decentral.autotune.compass import Directions, Values, both_ways
 from decentral.autotune.method import Method
 from decentral.autotune.plan import TELLING_PASSES, Place, Plan, seconds
 from decentral.autotune.short_trials import Best, ShortTrials
@@ -208,19 +208,13 @@ def _starts(space: Space) -> Iterator[Values]:
 
 
 def _all_directions(space: Space) -> Directions:
-    """Each key moves alone. The best values lie along the stability limit, so each also rises together with the scale."""
-    alone = [{STEP: 0.5}, *({name: 2.0} for name in space.fields)]
-
-    def with_scale(scale: float, factor: float) -> list[Move]:
-        return [{STEP: scale, name: factor} for name in space.fields]
-
-    return [
-        both_ways(alone) + with_scale(2.0, 2.0),
-        both_ways(alone[:1], 1 / 2)
-        + both_ways(alone[:1], 1 / 4)
-        + both_ways(alone[1:], 1 / 2)
-        + with_scale(2**0.25, 2**0.5),
-    ]
+    """Each key moves alone. The best values lie along the stability limit, so each also moves with a larger scale."""
+    scale = [{STEP: 0.5}]
+    fields = [{name: 2.0} for name in space.fields]
+    coarse = both_ways(scale + fields) + [{STEP: 2.0, **move} for move in fields]
+    fine = both_ways(scale, 1 / 2) + both_ways(scale, 1 / 4) + both_ways(fields, 1 / 2)
+    fine += [{STEP: 2**0.25, **move} for move in both_ways(fields, 1 / 2)]
+    return [coarse, fine]
 
 
 def _with_longer_trials(scorer: ShortTrials, first: Best | None) -> Best | None:
@@ -242,7 +236,7 @@ def _with_longer_trials(scorer: ShortTrials, first: Best | None) -> Best | None:
 
 
 def _confirmed(best: Best) -> Best | None:
-    """Run the best point for the predicted rounds with another seed, and move the scale for as long as it is much slower.
+    """Run the best point for the predicted rounds with another seed, and move the scale if it is much slower.
 
     A forecast is too optimistic if a slowly decaying part of the error was still small in the short trials.
     """
@@ -255,8 +249,10 @@ def _confirmed(best: Best) -> Best | None:
     checked = scorer.improve_on(best, [])
     if checked is None or checked.rounds < FORECAST_MISS * best.rounds or not checked.is_tried:
         return checked
-    moved = scorer.improve([checked.point], AFTER_MISS)
-    return _confirmed(moved or checked)
+    moved = scorer.improve([checked.point], AFTER_MISS) or checked
+    if moved.rounds <= horizon:
+        return moved
+    return replace(moved, rounds=checked.rounds)  # Its forecast is as doubtful as the first.
 
 
 def _on_problem(best: Best, real: Trials) -> Best | None:
@@ -272,12 +268,12 @@ def _on_problem(best: Best, real: Trials) -> Best | None:
     checked = scorer.improve_on(best, [])
     if checked is None or not checked.is_tried:
         return checked
-    _, fine = _all_directions(scorer.space)
+    coarse, fine = _all_directions(scorer.space)
     if checked.rounds < SURROGATE_MISS * best.rounds:
         return scorer.improve([checked.point], [fine])
-    # All scales that are too large may end in cycles with similar rounds.
-    smaller = [{STEP: 1 / divisor} for divisor in (2, 4, 8)]
-    return scorer.improve([checked.point], [smaller, fine])
+    if checked.rounds > horizon:  # All scales that are too large may end in cycles with similar rounds.
+        coarse = [{STEP: 1 / divisor} for divisor in (2, 4, 8)]
+    return scorer.improve([checked.point], [coarse, fine])
 
 
 def _with_noise(found: Candidate, tuned: Method, facts: Facts, sample_smoothness: float) -> Candidate:

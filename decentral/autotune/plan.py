@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from decentral.algorithms.abilities import exchanges_mean, is_isolated
-from decentral.algorithms.amplifiers import REFERENCE, STEP, is_strong, mixing_field
+from decentral.algorithms.amplifiers import STEP, fragile_key, is_strong, mixing_field
 from decentral.algorithms.base import PLAIN, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
@@ -96,7 +96,6 @@ class Plan:
         seconds: The budget of `Strategy.PATTERN`, in the estimated seconds of `trial.price`.
         finds_rate: Whether short trials first find the learning rate, because the formulas lack their L.
         restarts: How often a run may restart with more careful values.
-        fragile_key: The key that amplifies the errors of strong compression, which restarts lower first, or "".
         fallback: The plan that decides if these trials prove too short to tell, or too costly.
         uncompressed: If that fallback is `Strategy.UNCOMPRESSED`, the plan for the method without its compressor.
     """
@@ -111,7 +110,6 @@ class Plan:
     seconds: float = 0.0
     finds_rate: bool = False
     restarts: int = 0
-    fragile_key: str = ""
     fallback: Plan | None = None
     uncompressed: Plan | None = None
 
@@ -162,11 +160,9 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     if plan.fallback is not None and plan.fallback.strategy is Strategy.UNCOMPRESSED:
         plan = replace(plan, uncompressed=make_plan(*without_compression(setup, facts), target))
 
-    if method.needs_slow_reference(facts) and is_auto(method, REFERENCE):
-        return replace(plan, restarts=STRONG_RESTARTS, fragile_key=REFERENCE)
-    if is_strong(method, facts.d) and mixing_field(method):
-        return replace(plan, restarts=STRONG_RESTARTS, fragile_key=mixing_field(method))
-    if plan.strategy is Strategy.FORMULAS or plan.restarts:
+    if fragile_key(method, facts):
+        return replace(plan, restarts=STRONG_RESTARTS)
+    if plan.strategy is Strategy.FORMULAS:
         return plan
     return replace(plan, restarts=MAX_RESTARTS)
 
@@ -291,7 +287,7 @@ def _without_optimum(setup: Setup, facts: Facts) -> Plan:
         return Plan(why)
     gradients_per_round = tuned_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
     rounds = min(REFINING_ROUNDS, max(REFINING_GRADIENTS // gradients_per_round, c.RATE_ROUNDS))
-    return Plan(why, Strategy.CLIMB, Place.RANKS, Goal.FINAL_ERROR, keys, REFINING_TRIALS, rounds, restarts=1)
+    return Plan(why, Strategy.CLIMB, Place.RANKS, Goal.FINAL_ERROR, keys, REFINING_TRIALS, rounds)
 
 
 def _why_no_trials(setup: Setup, facts: Facts) -> str:
