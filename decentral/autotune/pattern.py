@@ -211,7 +211,7 @@ def _all_directions(space: Space) -> Directions:
     """Each key moves alone. The best values lie along the stability limit, so each also moves with a larger scale."""
     scale = [{STEP: 0.5}]
     fields = [{name: 2.0} for name in space.fields]
-    coarse = both_ways(scale + fields) + [{STEP: 2.0, **move} for move in fields]
+    coarse = both_ways(scale + fields) + [{STEP: 2.0, **move} for move in both_ways(fields)]
     fine = both_ways(scale, 1 / 2) + both_ways(scale, 1 / 4) + both_ways(fields, 1 / 2)
     fine += [{STEP: 2**0.25, **move} for move in both_ways(fields, 1 / 2)]
     return [coarse, fine]
@@ -247,8 +247,10 @@ def _confirmed(best: Best) -> Best | None:
         return best
     scorer = replace(scorer, horizon=int(horizon), seed=2, min_rounds=best.rounds)
     checked = scorer.improve_on(best, [])
-    if checked is None or checked.rounds < FORECAST_MISS * best.rounds or not checked.is_tried:
+    if checked is None or not checked.is_tried:
         return checked
+    if checked.rounds < FORECAST_MISS * best.rounds:  # Large step sizes start slowly, and may have lost too early.
+        return scorer.improve([checked.point], [[{STEP: 2**0.5}]])
     moved = scorer.improve([checked.point], AFTER_MISS) or checked
     if moved.rounds <= horizon:
         return moved
