@@ -51,8 +51,7 @@ def measure(name, *runs, steps=()):
     with ExitStack() as stack:
         if steps:
             stack.enter_context(patch("decentral.autotune.strategies.search", partial(search_in_vain, steps[0])))
-            ladder = [Candidate({"step_size": size}, 50.0) for size in steps]
-            stack.enter_context(patch("decentral.autotune.draft.candidates", lambda *_: iter(ladder)))
+            stack.enter_context(patch("decentral.autotune.draft.safer", lambda *given: {"step_size": steps[given[-1]]}))
             stack.enter_context(patch("decentral.autotune.plan.MAX_RESTARTS", len(steps) - 1))
         before = socket_bytes()
         for k, keys in enumerate(runs):

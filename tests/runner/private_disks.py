@@ -303,10 +303,9 @@ def best_attempt():
     """Every disk ends with the models and the trace of the first attempt, which has stalled nearer to the target."""
     keys = {"rounds": "auto", "graph": "ring:6", "algorithm": "nids", "target": {"grad_norm_sq": 1e-12}, "l2": 0.01}
     keys["data"] = {"name": "breast-cancer", "split": "sorted"}
-    ladder = [Candidate({"step_size": size}, 50.0) for size in (8.0, 1e9)]
     with (
         patch("decentral.autotune.strategies.search", lambda *_: Candidate({"step_size": 8.0}, 50.0, None)),
-        patch("decentral.autotune.draft.candidates", lambda *_: iter(ladder)),
+        patch("decentral.autotune.draft.safer", lambda *_: {"step_size": 1e9}),
         patch("decentral.autotune.plan.MAX_RESTARTS", 1),
     ):
         outcome = run(keys=keys)

@@ -56,8 +56,7 @@ def ladder(monkeypatch, *step_sizes):
     monkeypatch.setattr(
         "decentral.autotune.strategies.search", lambda *_: Candidate({"step_size": step_sizes[0]}, 50.0, None)
     )
-    candidates = [Candidate({"step_size": size}, 50.0) for size in step_sizes]
-    monkeypatch.setattr(draft, "candidates", lambda *_: iter(candidates))
+    monkeypatch.setattr(draft, "safer", lambda method, facts, values, n: {"step_size": step_sizes[n]})
     monkeypatch.setattr("decentral.autotune.plan.MAX_RESTARTS", len(step_sizes) - 1)
     monkeypatch.setattr("decentral.preparation.cache._last", decentral.preparation.cache.Cache())
 

@@ -62,7 +62,7 @@ def test_a_run_that_diverges_with_tried_steps_starts_again_by_formula(tmp_path, 
         (2, "blow_up"),
         (3, "target_reached"),
     ]
-    assert [a["parameters"]["step_size"] for a in attempts] == pytest.approx([50, 25, 12.5, 1])
+    assert [a["parameters"]["step_size"] for a in attempts] == pytest.approx([50, 25, 6.25, 1])
     assert (
         attempts[-1]["round"] == outcome.rounds
         and attempts[-1]["parameters"].items() <= outcome.record["parameters"].items()
@@ -209,7 +209,7 @@ def test_a_resumed_run_continues_down_the_ladder_of_step_sizes(tmp_path, monkeyp
     table = QUADRATIC | {"algorithm": "nids", "graph": "ring:4", "out": str(tmp_path), "record": {"every": 5}}
     heard(parsed(**table, rounds=30))
     attempts = heard(parsed(**table, rounds=60), resume=True)[0].record["attempts"]
-    assert [(a["parameters"]["step_size"], a["round"]) for a in attempts] == [(0.4, 10), (0.2, 50), (0.1, 60)]
+    assert [(a["parameters"]["step_size"], a["round"]) for a in attempts] == [(0.4, 10), (0.2, 50), (0.05, 60)]
 
 
 def test_lost_agents_end_an_attempt_without_a_restart(tmp_path):
