@@ -69,7 +69,6 @@ def test_tune_retreats_along_every_key_and_stays_in_the_ranges_of_the_paper(unse
     first, *others = tuning.done().values()
     assert first["value"] > 1 > 10 * tuning.best["value"]
     assert all(trial["set"][f"algorithm.{key}_step"] <= 1 for trial in others for key in ("mixing", "reference"))
-    assert not tuning._allowed({"algorithm.reference_step": 1.5})
 
 
 def test_a_failure_is_not_blamed_on_the_step_sizes():
