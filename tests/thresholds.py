@@ -61,7 +61,7 @@ THRESHOLDS = [
     ("problems.softmax", "PART", 50),
     ("problems.softmax", "WIDE", 0),
     ("problems.sparse_rows", "DIRECT", 2),
-    ("runner.running.output", "LARGE", 0),
+    ("runner.run_folder", "LARGE", 0),
     ("storage.final", "SMALL", 0),
     ("storage.npz", "PIECE", 7),
 ]

@@ -1,11 +1,9 @@
-"""The configured run behind `fit`. It keeps the rows in memory, and only its record in a temporary folder."""
+"""The configured run behind `fit`. It writes no file."""
 
 from __future__ import annotations
 
 import signal
-import tempfile
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,9 +25,7 @@ from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.random import long_words
-from decentral.runner import Outcome
 from decentral.runner.driver import run_for_fit
-from decentral.runner.models.linear_model import coefficients
 from decentral.state import Array
 
 GRADIENT = "grad_norm_sq"
@@ -66,33 +62,25 @@ def run(rows: Rows, keys: dict[str, Any], coordinates: AnyCoordinates, tolerance
     `keys` are further arguments of `configure`.
     """
     data = keys["data"] | {"X": rows.X, "y": rows.y, "sample_weight": rows.weights, "per_rank": True}
-    with _temporary_folder(ranks) as out, scratch.in_memory():
+    with scratch.in_memory():
         keys = keys | {
             "data": data,
             "target": {GRADIENT: max(tolerance**2, np.finfo(float).tiny)},
             "record": {"metrics": [GRADIENT], "final": "mean"},
             "rounds": "auto",
-            "out": out,
         }
         experiment = on_each(ranks, lambda: _experiment(keys, rows, ranks))
-        outcome = run_for_fit(experiment, ranks, coordinates)
-        _raise_if_interrupted(outcome)
-        return Result(**ranks.share(lambda: _read_result(outcome, keys["data"]["intercept"])))
-
-
-@contextmanager
-def _temporary_folder(ranks: Ranks) -> Iterator[str]:
-    """Yield a folder of this rank. If one rank cannot make it, all raise the error. COLLECTIVE."""
-    with ExitStack() as cleanup:
-
-        def make() -> str:
-            try:
-                folder = tempfile.TemporaryDirectory(prefix="decentral-fit-", ignore_cleanup_errors=True)
-            except OSError:
-                raise EstimatorError(messages.no_folder(tempfile.tempdir or "the usual places")) from None
-            return cleanup.enter_context(folder)
-
-        yield ranks.together(make)
+        ended = run_for_fit(experiment, ranks, coordinates)
+    if ended.signal == signal.SIGINT:  # The run has caught the signal, to end on all ranks together.
+        raise KeyboardInterrupt
+    if ended.signal:
+        raise SystemExit(128 + ended.signal)
+    if ended.status not in ("target", "finished") or ended.mean is None:
+        k = ended.ending.round
+        raise EstimatorError(f"the fit has diverged in round {k}: choose another algorithm or compressor")
+    mean = ranks.share(lambda: ended.mean)  # Each rank has rounded its own.
+    rounds = sum(attempt.round or 0 for attempt in ended.attempts)  # max_rounds limits this sum.
+    return Result(np.asarray(mean, np.float64).reshape(-1, coordinates.features), rounds)
 
 
 def _experiment(keys: dict[str, Any], rows: Rows, ranks: Ranks) -> Experiment:
@@ -123,25 +111,3 @@ def _random_parts(count: int, agents: int, seed: int) -> list[Array]:
     ends = np.cumsum([len(part) for part in np.array_split(np.arange(count), agents)])[:-1]
     order = np.argpartition(long_words(seed, count, 0), ends)
     return [np.sort(part) for part in np.split(order, ends)]
-
-
-def _raise_if_interrupted(outcome: Outcome) -> None:
-    """The run has caught the signal, to end on all ranks together."""
-    if outcome.signal == signal.SIGINT:
-        raise KeyboardInterrupt
-    if outcome.signal:
-        raise SystemExit(outcome.exit_status)
-
-
-def _read_result(outcome: Outcome, has_intercept: bool) -> dict[str, Any]:
-    """Return the fields of a `Result`, on rank 0."""
-    if outcome.status == "failed":
-        raise EstimatorError(f"the fit has failed in round {outcome.rounds}: {outcome.why}")
-    if outcome.status not in ("target", "finished"):
-        raise EstimatorError(f"the fit has diverged in round {outcome.rounds}: choose another algorithm or compressor")
-    found = coefficients(outcome)
-    model = np.atleast_2d(found.coef)
-    if has_intercept:
-        model = np.column_stack([model, np.atleast_1d(found.intercept)])
-    rounds = sum(attempt.round or 0 for attempt in outcome.run_record.attempts)  # max_rounds limits this sum.
-    return vars(Result(model, rounds))

@@ -1,6 +1,6 @@
 """A run is a loop over attempts. Each attempt has an `Ending`, which decides what follows:
 
-    the `Judge` asks for smaller steps    restart at round 0 with the next of `autotune.restarts.candidates`
+    the `Judge` asks for smaller steps    restart at round 0 with the next step of `autotune.safer`
     agents were lost                      continue with the remaining agents, see `recovery`
     anything else                         the run ends
 
@@ -13,7 +13,8 @@ from __future__ import annotations
 import dataclasses
 import signal
 import sys
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -43,21 +44,20 @@ from decentral.runner.models.own_model import own_model
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.resuming import defaults_migration, recovery, site_tables
-from decentral.runner.resuming.checkpoint_choice import Choice, Request
-from decentral.runner.resuming.copies import Copies
-from decentral.runner.resuming.newest_copy import follow_newest
+from decentral.runner.resuming.checkpoint_choice import Request
 from decentral.runner.resuming.recovery import Left
-from decentral.runner.resuming.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
+from decentral.runner.resuming.resume import RERUN, earlier_restarts
+from decentral.runner.run_folder import RunFolder, data_name
 from decentral.runner.running import termination
-from decentral.runner.running.attempt import Attempt
-from decentral.runner.running.output import Output, data_name, note_failure
+from decentral.runner.running.attempt import Attempt, train
+from decentral.runner.running.ledger import Ledger
+from decentral.runner.running.result import Result
 from decentral.runner.running.signals import Interrupts
 from decentral.runner.running.user_log import UserLog
+from decentral.state import Array
 from decentral.storage import wrong_start
+from decentral.storage.attempts import best_of
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.disks import Disks
-from decentral.storage.folder import Lock
-from decentral.storage.recorder import write_record
 from decentral.storage.run_record import AttemptEntry
 from decentral.transport import watchdog
 from decentral.transport.exclusive import exclusively
@@ -119,24 +119,48 @@ def run(
         return run_as_requested(experiment, request, watch, ranks, try_remedies)
 
 
-def run_for_fit(experiment: Experiment, ranks: Ranks, coordinates: AnyCoordinates) -> Outcome:
-    """Run silently, in the coordinates that an estimator has found, for the final mean model alone.
+def run_for_fit(experiment: Experiment, ranks: Ranks, coordinates: AnyCoordinates) -> Result:
+    """Run silently and without a folder, in the coordinates that an estimator has found, for the final mean model alone.
 
     The run may end a few rounds after its target, which saves checks.
     """
     termination.exit_unless_continued(experiment, False, False)
-    return run_as_requested(experiment, Request(), Silent(), ranks, try_remedies=False, coordinates_of_fit=coordinates)
+    with _driver(experiment, Request(), Silent(), ranks) as driver:
+        driver.is_fit = True
+        driver.reading = Reading(coordinates=coordinates)
+        result = driver.run()
+    assert isinstance(result, Result)
+    return result
 
 
 def run_as_requested(
-    experiment: Experiment,
-    request: Request,
-    watch: Watch | None,
-    ranks: Ranks | None,
-    try_remedies: bool,
-    coordinates_of_fit: AnyCoordinates | None = None,
+    experiment: Experiment, request: Request, watch: Watch | None, ranks: Ranks | None, try_remedies: bool
 ) -> Outcome:
     """Do what `run` does."""
+    with _driver(experiment, request, watch, ranks) as driver:
+        e, ranks = driver.experiment, driver.ranks
+        seconds = advice.allowed_seconds() if try_remedies else 0.0
+        folder = driver.folder = RunFolder(e, ranks, request.quick_seconds)
+        status = "failed"
+        try:
+            outcome = driver.run()
+            assert isinstance(outcome, Outcome)
+            status = outcome.status
+            if ranks.rank == 0:
+                _advise(driver.experiment, outcome, folder, seconds, is_alone=ranks.size == 1)
+        finally:
+            folder.release()
+            driver.user_log.close(status, e.transport.timeout)
+        if isinstance(e.data, SiteTable) and is_per_rank(e.data):
+            outcome.own_x = own_model(outcome, e.data, ranks)
+        if watch is None and outcome.advice and ranks.rank == 0:
+            log.warning(outcome.advice)
+    return outcome
+
+
+@contextmanager
+def _driver(experiment: Experiment, request: Request, watch: Watch | None, ranks: Ranks | None) -> Iterator[Driver]:
+    """Yield the driver of a run, once the ranks have met and agree on its digest. COLLECTIVE."""
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
     # Each attempt repeats the set-up, and so its messages.
     with logs.listening(logs.without_repeats(listener)), tensors.restoring_stream():
@@ -157,20 +181,30 @@ def run_as_requested(
             if request.may_keep_defaults:
                 hashed = defaults_migration.to_resume(hashed, ranks, request.accept_changes)
         termination.exit_for_other_samples(hashed, request.accept_changes)
-        seconds = advice.allowed_seconds() if try_remedies else 0.0
-        driver = Driver(hashed, ranks, watch or Silent(), request, seconds)
-        driver.overhead = overhead
-        if coordinates_of_fit is not None:
-            driver.is_fit = True
-            driver.reading = Reading(coordinates=coordinates_of_fit)
-        outcome = driver.run()
-        if isinstance(hashed.data, SiteTable) and is_per_rank(hashed.data):
-            outcome.own_x = own_model(outcome, hashed.data, ranks)
+        driver = Driver(hashed, ranks, watch or Silent(), request, overhead)
+        yield driver
         if driver.interrupts.signal == signal.SIGTERM:  # A signal in the last round counts too.
             termination.note(hashed, others_have_saved=ranks.is_part and driver.interrupts.is_announced)
-        if watch is None and outcome.advice and ranks.rank == 0:
-            log.warning(outcome.advice)
-        return outcome
+
+
+def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: float, is_alone: bool) -> None:
+    """Add advice to the record of a failed run. A guess is stored first, since the trials may be interrupted."""
+    record = outcome.run_record
+    is_from_earlier = outcome.again or record.begun_by
+    if is_from_earlier and (notice := wrong_start.notice(e.table(), record)):
+        log.warning(f"{notice}: {RERUN}")
+        return
+    if outcome.again:
+        return
+    with suppress(OSError, ConfigError):  # the result stands, even if its folder has become unusable
+        guess = advice.untried(e, outcome)
+        if guess is None:
+            return
+        record.advice = guess
+        folder.amend(record)
+        if is_alone and e.device == "cpu":
+            record.advice = advice.tried(e, outcome, _trial, trial_seconds) or guess
+            folder.amend(record)
 
 
 def _trial(experiment: Experiment, watch: Watch) -> Outcome:
@@ -182,86 +216,59 @@ class Driver:
     """The state of a run between its attempts, on one rank.
 
     Attributes:
-        trial_seconds: The processor time for testing remedies if the run fails.
+        folder: The run folder, or None if the run stores nothing.
         restart: How often the step sizes have failed.
         history: The entries of run.json for the attempts that have ended.
         reading: How the first attempt has read the files. Later attempts do the same.
         left: The remaining agents with their models, if agents were lost since the last start.
-        output: The run folder as the current attempt has opened it, or None during the set-up.
+        ledger: That of the current attempt, or None until the folder is open for it.
         attempt: The current attempt, or None during the set-up.
-        overhead: What this rank has sent to prepare the next attempt, whose `Output` then takes it over.
+        overhead: What this rank has sent to prepare the next attempt, whose `Ledger` then takes it over.
         is_fit: Whether the run is that of an estimator.
     """
 
-    def __init__(
-        self, experiment: Experiment, ranks: Ranks, watch: Watch, request: Request, trial_seconds: float = 0.0
-    ):
+    def __init__(self, experiment: Experiment, ranks: Ranks, watch: Watch, request: Request, overhead: Overhead):
         self.experiment, self.ranks, self.watch, self.request = experiment, ranks, watch, request
-        self.trial_seconds = trial_seconds
+        self.overhead = overhead
         self.survives = experiment.transport.on_loss == "continue"
-        self.lock = Lock(experiment.folder)
+        self.folder: RunFolder | None = None
         self.interrupts = Interrupts()
         self.user_log = UserLog(experiment)
         self.restart = 0
         self.history: list[AttemptEntry] = []
         self.reading = Reading()
         self.left: Left | None = None
-        self.output: Output | None = None
+        self.ledger: Ledger | None = None
         self.attempt: Attempt | None = None
-        self.overhead = Overhead({})
         self.is_fit = False
         self._searches: dict[str, Any] = {}
         self._has_warned = False  # that the run takes far longer than expected
+        self._means: dict[
+            int, Array | None
+        ] = {}  # without a folder, the final mean model after each number of restarts
 
-    def run(self) -> Outcome:
-        """Make attempts until one ends the run. COLLECTIVE."""
+    def run(self) -> Outcome | Result:
+        """Make attempts until one ends the run. Return the folder's outcome, or without a folder the result. COLLECTIVE."""
         ranks = self.ranks
         if self.survives and ranks.rank == 0 and not ranks.survive:
             log.warning(
                 'transport.on_loss = "continue" needs Open MPI 5 and `mpirun --with-ft ulfm`, which `decentral launch` '
                 "calls: this run ends when a rank dies"
             )
-        status = "failed"
-        try:
-            while True:
-                self.output = self.attempt = None
-                result = ranks.surviving(self._guarded_attempt, self.survives, lambda: self.attempt is not None)
-                if isinstance(result, Outcome):
-                    status = result.status
-                    self.output = self.attempt = None  # trials need the memory
-                    if self.experiment.kind.has_module:
-                        host.release_freed_memory()  # So does an export, or the script's next run.
-                    if ranks.rank == 0:
-                        self._advise(result)
-                    return result
-                if result is None or result.reason is Reason.AGENTS_LOST:  # None: ranks have died
-                    self._continue_without_lost(result)
-                else:
-                    self._restart(result)
-        finally:
-            self.lock.release()
-            self.user_log.close(status, self.experiment.transport.timeout)
+        while True:
+            self.ledger = self.attempt = None
+            result = ranks.surviving(self._guarded_attempt, self.survives, lambda: self.attempt is not None)
+            if isinstance(result, Outcome | Result):
+                self.ledger = self.attempt = None  # trials need the memory
+                if self.experiment.kind.has_module:
+                    host.release_freed_memory()  # So does an export, or the script's next run.
+                return result
+            if result is None or result.reason is Reason.AGENTS_LOST:  # None: ranks have died
+                self._continue_without_lost(result)
+            else:
+                self._restart(result)
 
-    def _advise(self, outcome: Outcome) -> None:
-        """Add advice to the record of a failed run. A guess is stored first, since the trials may be interrupted."""
-        e = self.experiment
-        if notice := wrong_start.notice(e.table(), outcome.run_record):
-            log.warning(f"{notice}: {RERUN}")
-            return
-        if outcome.again:
-            return
-        with suppress(OSError, ConfigError):  # the result stands, even if its folder has become unusable
-            guess = advice.untried(e, outcome)
-            if guess is None:
-                return
-            record = outcome.run_record
-            record.advice = guess
-            write_record(outcome.folder, record)
-            if self.ranks.size == 1 and e.device == "cpu":
-                record.advice = advice.tried(e, outcome, _trial, self.trial_seconds) or guess
-                write_record(outcome.folder, record)
-
-    def _guarded_attempt(self) -> Outcome | Ending:
+    def _guarded_attempt(self) -> Outcome | Result | Ending:
         """`_attempt`, and the handling of errors that only this rank may see."""
         ranks, threads = self.ranks, kernels.threads
         with (
@@ -269,24 +276,23 @@ class Driver:
             host.single_threaded(),
             host.torch_threads(),
             np.errstate(over="ignore", invalid="ignore"),
-            ExitStack() as cleanup,
         ):
             try:
-                return self._attempt(cleanup)
+                return self._attempt()
             except BaseException as error:
                 ours = isinstance(error, DecentralError)
-                if ranks.lost(error) or (self.output is None and (ours or ranks.size == 1)):
+                if ranks.lost(error) or (self.ledger is None and (ours or ranks.size == 1)):
                     raise
                 why = str(error) if ours else f"{type(error).__name__}: {error}"
-                if self.output is not None:
-                    self.output.close()
+                if self.ledger is not None:
                     reason = Reason.NON_FINITE if isinstance(error, DivergedError) else Reason.FAILED
                     ending = Ending(reason, self.attempt.k if self.attempt else 0, why)
                     # If a message was not finite, the error is only a consequence of that.
-                    if cause := self.output.setup.hood.deferred_error:
+                    if cause := self.ledger.setup.hood.deferred_error:
                         k, why = cause
                         ending = Ending(Reason.NON_FINITE, k, why)
-                    note_failure(self.experiment.folder, ending)
+                    if self.folder is not None:
+                        self.folder.note_failure(ending)
                 if ranks.size == 1:
                     raise
                 if not ours:
@@ -295,64 +301,63 @@ class Driver:
                 raise SystemExit(1) from None
             finally:
                 kernels.use_threads(threads)  # the set-up changes them
+                if self.folder is not None:
+                    self.folder.close()
 
-    def _attempt(self, cleanup: ExitStack) -> Outcome | Ending:
-        """Make one attempt. Return the outcome of the run, or the ending that calls for another attempt. COLLECTIVE."""
+    def _attempt(self) -> Outcome | Result | Ending:
+        """Make one attempt. Return what `run` does, or the ending that calls for another attempt. COLLECTIVE."""
         with self.overhead.counting(SETUP):
-            attempt = self._prepare(cleanup)
-        if isinstance(attempt, Outcome):
-            return attempt
-        attempt.output.overhead.sent[SETUP] += self.overhead.sent[SETUP]
+            judge = self._prepare()
+        if isinstance(judge, Outcome):
+            return judge
+        judge.ledger.overhead.sent[SETUP] += self.overhead.sent[SETUP]
         self.overhead = Overhead({})
-        with self.interrupts:  # during the set-up, a signal ends the process at once
-            ending = attempt.run()
-            self._has_warned = attempt.judge.has_warned
-            ending.note_in(attempt.output.attempts[-1])
-            result: Outcome | Ending = ending
-            if ending.reason is not Reason.AGENTS_LOST:
-                result = self._finish(attempt, ending)
-                self.interrupts.wait_for_announced()
-        attempt.setup.close()
+        sinks = [] if self.folder is None else [self.folder, self.user_log]
+        result = train(judge.setup, judge, sinks, self.watch, self.interrupts, on_begin=self._note_attempt)
+        self._has_warned = judge.has_warned
+        ended: Outcome | Result | Ending = result.ending
+        if self.folder is None:
+            self._means[self.restart] = result.mean
+        if result.ending.reason is not Reason.AGENTS_LOST and not result.restarts:
+            ended = self._with_best_mean(result) if self.folder is None else self.folder.outcome(result)
+        judge.setup.close()
+        return ended
+
+    def _note_attempt(self, attempt: Attempt) -> None:
+        self.attempt = attempt
+
+    def _with_best_mean(self, result: Result) -> Result:
+        """A run that has missed its target gives the model of its best attempt, as a folder does."""
+        if result.status == "finished" and (best := best_of(result.attempts)):
+            result.mean = self._means[best.restart]
         return result
 
-    def _prepare(self, cleanup: ExitStack) -> Outcome | Attempt:
+    def _prepare(self) -> Outcome | Judge:
         """Set the next attempt up, unless the folder already holds the outcome. COLLECTIVE."""
-        e, ranks, left = self.experiment, self.ranks, self.left
+        e, ranks, left, folder = self.experiment, self.ranks, self.left, self.folder
         if e.record.log:
             ranks.share(self.user_log.load)  # After a loss of ranks, another process may be rank 0.
-        if left is None:
-            stored = stored_result(e, ranks, self.lock, self.request)
-            if isinstance(stored, Outcome):
+        start = None
+        if folder is None:
+            loaded = load_problem(e, ranks, None, self.reading)
+        elif left is None:
+            if stored := folder.stored(self.request):
                 return stored
-            copies = self._lock_copies(cleanup)
-            loaded, start = self._choose_start(copies, outdated=stored)
+            loaded, start = self._choose_start(folder)
         else:
-            start = left.checkpoint(ranks, e.folder)
-            ranks.share(lambda: take(self.lock))  # another process may be rank 0 now
-            copies = self._lock_copies(cleanup)
+            start = left.checkpoint(ranks, folder.experiment.folder)
+            folder.lock()
             loss = recovery.describe(start.lost[-1], len(left.ids))
             Ending(Reason.AGENTS_LOST, start.round, loss).note_in(self.history[-1])
             log.info(loss)
             loaded = load_problem(left.experiment, ranks, start, self.reading)
         with closed_on_error(loaded.setup):
-            return self._begin(loaded, start, copies)
+            return self._begin(loaded, start)
 
-    def _lock_copies(self, cleanup: ExitStack) -> Copies:
-        """Lock the run folder on the other disks for one attempt, since the next may have other ranks. COLLECTIVE."""
-        copies = Copies(self.experiment, Disks.find(self.ranks, self.experiment.folder))
-        cleanup.callback(copies.release)
-        copies.lock()
-        return copies
-
-    def _choose_start(self, copies: Copies, outdated: str) -> tuple[Loaded, Checkpoint | None]:
-        """Load the problem, and choose the checkpoint to continue from. COLLECTIVE.
-
-        `outdated` says why the result in the run's folder cannot be reused, if there is one.
-        """
+    def _choose_start(self, folder: RunFolder) -> tuple[Loaded, Checkpoint | None]:
+        """Load the problem, and choose the checkpoint to continue from. COLLECTIVE."""
         e, ranks = self.experiment, self.ranks
-        if not self.request.force:
-            follow_newest(e, copies.disks, self.request)
-        choice = Choice(e, copies.disks, self.request, has_result=bool(outdated))
+        choice = folder.choice(self.request)
         start = loaded = loaded_for = None
         try:
             while True:
@@ -378,30 +383,26 @@ class Driver:
                 loaded.setup.close()
             raise
 
-        is_replaced = start is None or start.folder != e.folder
-        if is_replaced and not self.request.force:
-            copies.move_results()
-        if is_replaced and outdated:
-            ranks.share(lambda: move_outdated(e, self.lock, outdated))
+        folder.make_room(start, self.request)
         self.reading = dataclasses.replace(reading, coordinates=loaded.setup.coordinates)
         if start is not None:
             self.restart, self.history = start.restart, start.attempts
         elif self.request.resume and not self.request.force:
-            self.restart, history = ranks.share(lambda: earlier_restarts(e))
+            self.restart, history = ranks.share(lambda: earlier_restarts(folder.experiment))
             self.history = [AttemptEntry.of(entry) for entry in history]
         return loaded, start
 
-    def _begin(self, loaded: Loaded, start: Checkpoint | None, copies: Copies) -> Attempt:
+    def _begin(self, loaded: Loaded, start: Checkpoint | None) -> Judge:
         """Complete the set-up of an attempt, and open the run folder for it. COLLECTIVE."""
         setup = self._setup(loaded, start)
         entry = AttemptEntry(restart=self.restart, reason=None, round=None, detail=None, parameters=setup.parameters)
         metrics = metrics_of(loaded.experiment, setup, self.ranks)
-        self.output = Output(self.experiment, setup, metrics, copies, self.lock, start, [*self.history, entry])
-        if start is not None:
-            copies.disks.connect(start, self.output.overhead)
-        judge = Judge(loaded.experiment, self.output, self._has_warned, self.is_fit)
-        self.attempt = Attempt(judge, self.watch, self.interrupts, self.user_log)
-        return self.attempt
+        ledger = Ledger(self.experiment, setup, metrics, self.ranks, start, [*self.history, entry])
+        if self.folder is not None:
+            self.folder.open(ledger)
+        self.ledger = ledger
+        self.user_log.continue_from(start)
+        return Judge(loaded.experiment, setup, ledger, self._has_warned, self.is_fit)
 
     def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""
@@ -419,48 +420,6 @@ class Driver:
                 self.ranks.together(lambda: site_tables.restore(start, setup))
         return setup
 
-    def _finish(self, attempt: Attempt, ending: Ending) -> Outcome | Ending:
-        """Write the end of an attempt to the run folder. Return the ending if the run restarts. COLLECTIVE."""
-        expected, output = attempt.setup.expected, attempt.output
-        status = ending.reason.status
-        if ending.restarts:  # A run that is killed before its next attempt must not look finished.
-            status = "interrupted"
-        why = ending.detail
-        seconds = attempt.last_row.get("seconds", attempt.seconds)
-        error = output.finish(status, ending, attempt.x, attempt.k, seconds)
-        if not error:
-            attempt.save_later_state()
-        output.close()
-        number = self.interrupts.agree(attempt.hood.max)
-        if status != "interrupted":
-            number = 0
-        if error:
-            status, why = "failed", error
-        elif ending.restarts and not number:
-            return ending
-        if output.kept_row and not error:
-            self._count_later_attempts(output)
-        record = output.recorder.record.content if output.recorder else {}
-        folder = Path(self.ranks.share(lambda: str(self.experiment.folder)))
-        row = output.kept_row or attempt.last_row
-        rounds = int(output.kept_row.get("round", ending.round))
-        outcome = Outcome(folder, status, why, rounds, row, output.x, record, False, number, expected)
-        outcome.own_folder = self.experiment.folder.absolute()
-        return outcome
-
-    def _count_later_attempts(self, output: Output) -> None:
-        """Add what the later attempts have sent to the set-up of an earlier one that gives the result. COLLECTIVE."""
-        traffic = output.traffic()
-        if self.ranks.rank > 0 or self.ranks.size == 1:
-            return
-        record = output.record
-        sent = traffic.transport_bytes + sum(traffic.overhead_bytes.values())
-        recorded = record.transport_bytes + sum(record.overhead_bytes.values())
-        setup_bytes = record.overhead_bytes.get(SETUP, 0) + max(sent - recorded, 0)
-        record.overhead_bytes = record.overhead_bytes | {SETUP: setup_bytes}
-        with suppress(OSError, ConfigError):  # the result stands, even if its folder has become unusable
-            write_record(self.experiment.folder, record)
-
     def _restart(self, ending: Ending) -> None:
         """Prepare an attempt from round 0, with all agents and the next step sizes."""
         assert self.attempt is not None and ending.detail is not None
@@ -468,19 +427,18 @@ class Driver:
             log.warning(Notice.of(Topic.RESTART, ending.detail))
         if self.left is not None or self.attempt.experiment.gone != self.experiment.gone:
             self._searches = {}
-        self.restart, self.history = self.restart + 1, self.attempt.output.attempts
+        self.restart, self.history = self.restart + 1, self.attempt.ledger.attempts
         self.left, self.request = None, Request(force=True)
         # The costs begin again at zero. The failed attempt has served to choose the step sizes.
-        self.overhead.sent[SETUP] += self.attempt.setup.hood.sent + sum(self.attempt.output.overhead.sent.values())
+        self.overhead.sent[SETUP] += self.attempt.setup.hood.sent + sum(self.attempt.ledger.overhead.sent.values())
 
     def _continue_without_lost(self, ending: Ending | None) -> None:
         """Prepare an attempt of the remaining agents; `ending` is None if ranks died, and else caused by [[faults]]."""
         e, ranks, attempt, agents = self.experiment, self.ranks, self.attempt, []
         self._searches = {}
         if attempt is not None:
-            attempt.output.close()
             if ranks.all_begun:  # else some survivors were still in the set-up, and all repeat it
-                self.left, self.history = attempt.remains(), attempt.output.attempts
+                self.left, self.history = attempt.remains(), attempt.ledger.attempts
             if ending is not None:
                 agents = [a for fault in attempt.experiment.faults if fault.round == ending.round for a in fault.agents]
         if self.left is not None:

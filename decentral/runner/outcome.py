@@ -101,12 +101,6 @@ def spent_rounds(attempts: Iterable[AttemptEntry]) -> int:
     return sum(entry.round or 0 for entry in attempts if entry.reason != Reason.AGENTS_LOST)
 
 
-def recorded_columns(folder: Path) -> dict[str, Array]:
-    """Return the columns of a run's trace that have any value."""
-    columns = read_trace(folder / "trace.csv")
-    return {name: column for name, column in columns.items() if not np.isnan(column).all()}
-
-
 @dataclass(eq=False)
 class Outcome:
     """The result of `run`.
@@ -229,7 +223,8 @@ class Outcome:
     @cached_property
     def trace(self) -> dict[str, Array]:
         """The recorded columns of trace.csv as arrays, by name. Use it on rank 0, as in `pandas.DataFrame(outcome.trace)`."""
-        return recorded_columns(self.folder)
+        columns = read_trace(self.folder / "trace.csv")
+        return {name: column for name, column in columns.items() if not np.isnan(column).all()}
 
 
 Outcome.x = ReadOnFirstUse()  # type: ignore[assignment]

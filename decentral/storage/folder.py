@@ -39,22 +39,26 @@ def now() -> str:
 
 
 @contextmanager
-def replaced(path: Path, is_private: bool = False) -> Iterator[IO[bytes]]:
+def replaced(path: Path, is_private: bool = False, is_synced: bool = True) -> Iterator[IO[bytes]]:
     """Open a temporary file that atomically replaces `path` once it is on disk, so a crash leaves the old or the new content.
 
     Processes that replace the same file, on any machine, do not mix their bytes. No other user can ever open a private file.
+    Unless `is_synced`, nothing waits for the disk, so the file survives the end of the process, but not that of the machine.
     """
     part = path.with_name(f".{path.name}.part{os.urandom(4).hex()}")
     try:
         with open(part, "xb", opener=partial(os.open, mode=PRIVATE if is_private else 0o666)) as file:
             yield file
-            file.flush()
-            os.fsync(file.fileno())
+            if is_synced:
+                file.flush()
+                os.fsync(file.fileno())
         os.replace(part, path)
+    except BaseException:
+        part.unlink(missing_ok=True)
+        raise
+    if is_synced:
         with suppress(OSError):  # not every file system does it for folders
             sync(path.parent)
-    finally:
-        part.unlink(missing_ok=True)
 
 
 def sync(path: str | Path) -> None:
@@ -66,9 +70,9 @@ def sync(path: str | Path) -> None:
         os.close(descriptor)
 
 
-def write_text(path: Path, text: str) -> None:
+def write_text(path: Path, text: str, is_synced: bool = True) -> None:
     """Write a text file atomically."""
-    with replaced(path) as file:
+    with replaced(path, is_synced=is_synced) as file:
         file.write(text.encode())
 
 

@@ -1,20 +1,21 @@
 """The one writer of run folders: config.toml, run.json, trace.csv, training.csv, checkpoint/, best.npz and final.npz.
 
-Only rank 0 makes a `Recorder`; a rank that fails by itself notes why in run.json. Files are replaced whole, so that a
+A run uses it through `RunFolder`, on rank 0. Another rank writes only why it has failed. Files are replaced whole, so that a
 reader never sees half of one; the CSV files are appended to, and after a kill at most their last line is incomplete.
 """
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import numpy as np
 
@@ -22,9 +23,19 @@ from decentral import logs
 from decentral.errors import ConfigError, FolderError, Notice, Topic, unknown
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, remove_checkpoints
-from decentral.storage.folder import Lock, make_private, now, remove_parts, save_arrays, write_text
+from decentral.storage.folder import LOCK, Lock, make_private, now, remove_parts, save_arrays, sync, write_text
 from decentral.storage.npz import Stream
-from decentral.storage.records import BEST, COLUMNS, TRAINING, TRAINING_COLUMNS, best_facts, read_arrays
+from decentral.storage.records import (
+    BEST,
+    COLUMNS,
+    TRAINING,
+    TRAINING_COLUMNS,
+    Row,
+    best_facts,
+    read_arrays,
+    read_rows,
+    read_run_record,
+)
 from decentral.storage.run_record import BestModel, RunRecord
 
 log = logs.Logger(__name__)
@@ -36,72 +47,83 @@ TRAINING_HEAD = (",".join(TRAINING_COLUMNS) + "\n").encode()
 
 
 class Recorder:
-    """Writes one run folder, which is locked.
+    """Writes a run folder on one disk, and has its `lock`.
 
-    If the folder cannot be written, it logs a warning. The run continues, and pending rows are written later.
+    If the folder cannot be written after `begin`, it logs a warning. The run continues, and pending rows are written later.
 
     Attributes:
-        record: The content of run.json. Changes to it are written with the next `update`.
+        record: The content of run.json since `begin`. Changes to it are written with the next best model, or at the end.
+        trouble: Why the folder cannot be written.
     """
 
-    def __init__(
-        self,
-        lock: Lock,
-        config: Mapping[str, Any],
-        record: RunRecord,
-        metrics: Iterable[str] = (),
-        rows: Iterable[Mapping[str, float]] = (),
-        begun: Path | None = None,
-        best: Mapping[str, Array] | None = None,
-        training: Iterable[Mapping[str, float]] = (),
-    ):
-        """Write run.json, config.toml and the start of the trace.
-
-        Args:
-            metrics: Additional columns of the trace.
-            rows: The first rows of the trace.
-            begun: The checkpoint that the run continues from. Without it, the folder's old checkpoints are removed.
-            best: The arrays of best.npz at that checkpoint.
-            training: The first rows of training.csv, which exists only if it has rows.
-
-        Raises:
-            ConfigError: If the folder cannot be written.
-        """
-        import tomli_w
-
-        self.lock, self.folder, self.record = lock, lock.folder, record
-        self.columns = (*COLUMNS, *(m for m in metrics if m not in COLUMNS))
+    def __init__(self, folder: Path):
+        self.folder = folder
+        self.lock = Lock(folder)
+        self.record = RunRecord()
         self.trouble = ""
-        """Why the folder cannot be written."""
-        self.last = -1  # round of the trace
-        self._config = tomli_w.dumps(dict(config))
-        self._waiting = bytearray()  # rows that are not in the trace yet
-        self._waiting_best: Mapping[str, Array] | None = None
-        self._training = bytearray(b"".join(map(_training_line, training)))  # all its rows
-        self._failed = -RETRY
-        self._kept = [begun] if begun is not None and begun.parents[1] == self.folder else []  # checkpoints
+        self._trace: IO[bytes] = io.BytesIO()
+        self._trace.close()
+
+    def write(self, record: RunRecord, is_synced: bool = True) -> None:
+        """Replace run.json. Raises OSError."""
+        write_text(self.folder / "run.json", record_text(record), is_synced)
+
+    def note(self, config: str, identity: RunRecord, news: RunRecord) -> None:
+        """Lock the folder, and add `news` to its record, which has at least the `identity`. Raises ConfigError."""
         try:
-            remove_parts(self.folder)
-            make_private(self.folder)
-            if best:
-                self.record.best = BestModel.of(best_facts(best))
-            self.record.status = "running"
-            self.update()
-            (self.folder / "final.npz").unlink(missing_ok=True)
-            if begun is None:
-                remove_checkpoints(self.folder)
-            if best:
-                save_arrays(self.folder / BEST, best)
-            else:
-                (self.folder / BEST).unlink(missing_ok=True)
-            if self._training:
-                write_text(self.folder / TRAINING, (TRAINING_HEAD + self._training).decode())
-            else:
-                (self.folder / TRAINING).unlink(missing_ok=True)
-            head = ",".join(self.columns) + "\n"
-            self._open(head.encode() + b"".join(map(self._line, rows)))
+            self.lock.take()
+            write_text(self.folder / "config.toml", config)
+            self.write(RunRecord.of(identity.content | read_run_record(self.folder).content | news.content))
         except OSError as error:
             raise unwritable(self.folder, error) from None
+        finally:
+            self.lock.release()
+
+    def begin(
+        self,
+        config: str,
+        record: RunRecord,
+        columns: Sequence[str] = COLUMNS,
+        start: Checkpoint | None = None,
+        rows: Iterable[Row] = (),
+        best: Mapping[str, Array] | None = None,
+    ) -> None:
+        """Write run.json, config.toml and the start of the trace, for an attempt in the locked folder. Raises OSError.
+
+        Args:
+            start: The checkpoint that the run continues from. Without it, the folder's old checkpoints are removed.
+            rows: The first rows of the trace.
+            best: The arrays of best.npz at that checkpoint.
+        """
+        self.record = record
+        self.trouble = ""
+        self._columns = columns
+        self._config = config
+        self._waiting = bytearray()  # rows that are not in the trace yet
+        self._waiting_best: Mapping[str, Array] | None = None
+        self._training = bytearray(_lines(_training_rows(start), TRAINING_COLUMNS))  # all its rows
+        self._failed = -RETRY
+        self._kept = [start.path] if start is not None and start.folder == self.folder else []  # checkpoints
+        # In a new folder a crash can lose nothing, until a checkpoint or a result needs the first files.
+        self._is_synced = os.listdir(self.folder) != [LOCK]
+        remove_parts(self.folder)
+        make_private(self.folder)
+        if best:
+            record.best = BestModel.of(best_facts(best))
+        record.status = "running"
+        self.write(record, self._is_synced)
+        (self.folder / "final.npz").unlink(missing_ok=True)
+        if start is None:
+            remove_checkpoints(self.folder)
+        if best:
+            save_arrays(self.folder / BEST, best)
+        else:
+            (self.folder / BEST).unlink(missing_ok=True)
+        if self._training:
+            write_text(self.folder / TRAINING, (TRAINING_HEAD + self._training).decode())
+        else:
+            (self.folder / TRAINING).unlink(missing_ok=True)
+        self._open((",".join(columns) + "\n").encode() + _lines(rows, columns))
 
     def best(self, arrays: Mapping[str, Array]) -> None:
         """Replace best.npz by a model with its "metric", "round" and "value". If that fails, later writes retry it."""
@@ -111,16 +133,9 @@ class Recorder:
 
     def _open(self, trace: bytes) -> None:
         """Write config.toml and the trace so far."""
-        write_text(self.folder / "config.toml", self._config)
-        write_text(self.folder / "trace.csv", trace.decode())
+        write_text(self.folder / "config.toml", self._config, self._is_synced)
+        write_text(self.folder / "trace.csv", trace.decode(), self._is_synced)
         self._trace = (self.folder / "trace.csv").open("ab+", buffering=0)
-
-    def _line(self, row: Mapping[str, float]) -> bytes:
-        """Format a row of the trace, or return b"" if the trace already has its round."""
-        if row["round"] <= self.last:
-            return b""
-        self.last = int(row["round"])
-        return (",".join(_cell(row.get(column)) for column in self.columns) + "\n").encode()
 
     def _write(self, write: Callable[[], object] | None = None, at_once: bool = True) -> None:
         """Write the pending rows and best model, and then call `write`. If that fails, warn once.
@@ -136,13 +151,13 @@ class Recorder:
                     content = old.read()
                 self.lock.take()
                 self._open(content)
-                self.update()
+                self.write(self.record)
             while self._waiting:
                 del self._waiting[: self._trace.write(self._waiting)]
             self._complete_training()
             if self._waiting_best:
                 save_arrays(self.folder / BEST, self._waiting_best)
-                self.update()
+                self.write(self.record)
                 self._waiting_best = None
             if write is not None:
                 write()
@@ -153,25 +168,29 @@ class Recorder:
                 log.warning(Notice.of(Topic.FOLDER, trouble))
             self.trouble, self._failed = str(unwritable(self.folder, error)), time.monotonic()
 
-    def _complete_training(self, sync: bool = False) -> None:
+    def _complete_training(self, is_synced: bool = False) -> None:
         """Append to training.csv whatever it lacks, also after a write that has failed halfway."""
         if not self._training:
             return
         with (self.folder / TRAINING).open("ab") as file:
             file.write(TRAINING_HEAD[file.tell() :])
             file.write(self._training[file.tell() - len(TRAINING_HEAD) :])
-            if sync:
+            if is_synced:
                 file.flush()
                 os.fsync(file.fileno())
 
-    def update(self) -> None:
-        """Write `record` to run.json."""
-        write_record(self.folder, self.record)
+    def _sync_rows(self) -> None:
+        """The configuration and the rows must reach the disk before a checkpoint or the last record does."""
+        if not self._is_synced:
+            sync(self.folder / "config.toml")
+            self._is_synced = True
+        os.fsync(self._trace.fileno())
+        self._complete_training(is_synced=True)
 
-    def rows(self, rows: Iterable[Mapping[str, float]], training: Iterable[Mapping[str, float]] = ()) -> None:
-        """Append rows to the trace and to training.csv. Those of rounds that the trace has already are left out."""
-        self._training += b"".join(map(_training_line, training))
-        self._waiting += b"".join(map(self._line, rows))
+    def rows(self, rows: Iterable[Row], training: Iterable[Row] = ()) -> None:
+        """Append rows to the trace and to training.csv."""
+        self._training += _lines(training, TRAINING_COLUMNS)
+        self._waiting += _lines(rows, self._columns)
         self._write(at_once=False)
 
     def checkpoint(self, checkpoint: Checkpoint, trouble: str = "") -> None:
@@ -184,8 +203,11 @@ class Recorder:
         def write() -> None:
             if trouble:
                 raise OSError(trouble)
-            os.fsync(self._trace.fileno())  # the rows up to the checkpoint must reach the disk before it
-            self._complete_training(sync=True)
+            if not self._is_synced:
+                sync(self.folder / "run.json")
+                with suppress(OSError):  # not every file system does it for folders
+                    sync(self.folder)
+            self._sync_rows()
             path.parent.mkdir(exist_ok=True)
             checkpoint.save(path, read_arrays(self.folder / BEST))
             self._kept = [*(old for old in self._kept if old != path), path]
@@ -210,9 +232,10 @@ class Recorder:
         """Write the fields of `ending` to run.json. If that fails, or the models had `trouble`, the run has failed."""
 
         def write() -> None:
+            self._sync_rows()
             self.record.content.update(ending.content)
             self.record.end = now()
-            self.update()
+            self.write(self.record)
 
         if trouble:
             self.trouble = trouble
@@ -225,7 +248,7 @@ class Recorder:
             self.record.status = "failed"
             self.record.why = self.trouble
             with suppress(OSError):
-                self.update()
+                self.write(self.record)
 
     def close(self) -> None:
         if self.trouble and not self._trace.closed:
@@ -241,11 +264,6 @@ def unwritable(folder: Path, error: Exception) -> ConfigError:
     return FolderError(f'cannot write the run folder "{folder}": {why}')
 
 
-def write_record(folder: Path, record: RunRecord) -> None:
-    """Write run.json atomically."""
-    write_text(folder / "run.json", record_text(record))
-
-
 def record_text(record: RunRecord) -> str:
     """Return the content of run.json, with one line per key."""
     lines = (
@@ -254,8 +272,16 @@ def record_text(record: RunRecord) -> str:
     return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
-def _training_line(row: Mapping[str, float]) -> bytes:
-    return (",".join(_cell(row.get(column)) for column in TRAINING_COLUMNS) + "\n").encode()
+def _training_rows(start: Checkpoint | None) -> list[Row]:
+    """Return the rows of training.csv up to a checkpoint."""
+    if start is None:
+        return []
+    rows = [*read_rows(start.folder / TRAINING, start.round), *start.training.get("rows", [])]
+    return list({row["round"]: row for row in rows}.values())
+
+
+def _lines(rows: Iterable[Row], columns: Sequence[str]) -> bytes:
+    return "".join(",".join(_cell(row.get(column)) for column in columns) + "\n" for row in rows).encode()
 
 
 def _cell(value: float | None) -> str:

@@ -7,6 +7,7 @@ whose folder is locked. Workers on other machines and in other jobs can therefor
 from __future__ import annotations
 
 import ctypes
+import dataclasses
 import multiprocessing
 import os
 import shutil
@@ -22,12 +23,10 @@ from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
 
-import tomli_w
 from msgspec.structs import replace
 from threadpoolctl import threadpool_limits
 
 from decentral import logs, runner
-from decentral._version import __version__
 from decentral.errors import ConfigError, DecentralError, counted, import_failure
 from decentral.experiment import Experiment
 from decentral.kernels import devices
@@ -36,13 +35,11 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner.driver import run_as_requested
 from decentral.runner.resuming.changed_inputs import family
 from decentral.runner.resuming.checkpoint_choice import Request
-from decentral.runner.resuming.resume import OUTDATED, done, set_aside_if_outdated
+from decentral.runner.resuming.replacement import folder_in_use, record_failure, set_aside_if_outdated
+from decentral.runner.resuming.resume import OUTDATED, done
 from decentral.storage.checkpoint import checkpoints
-from decentral.storage.folder import Lock, busy, now, write_text
-from decentral.storage.formats import FORMATS
-from decentral.storage.recorder import write_record
+from decentral.storage.folder import busy, now
 from decentral.storage.records import DONE, read_run_record, read_settings
-from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__, stderr=True)
 LOOK = 0.25
@@ -109,7 +106,7 @@ def work_off(
             for w, process in enumerate(processes):
                 if process.exitcode is not None and current_run[w] != LEFT and not stopped:
                     if not over(runs[current_run[w]], begun):
-                        fail(runs[current_run[w]], _death(process.exitcode))
+                        record_failure(runs[current_run[w]], _death(process.exitcode))
                     if over(runs[current_run[w]], begun):  # else a new worker would die of the same run
                         processes[w] = start(w)
             alive = [process.sentinel for process in processes if process.is_alive()]
@@ -141,7 +138,7 @@ def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
         reasons = Counter(filter(None, child.map(partial(set_aside_if_outdated, resume=resume), stored)))
     for why, count in reasons.items():
         place = Path(runs[0].out) / OUTDATED
-        log.warning(f"{why}, so the study repeats {counted(count, 'run')}. Earlier results are now in {place}")
+        log.warning(f"{why}, so the study repeats {counted(count, 'run')}. Earlier results move to {place}")
 
 
 def _is_of_other_version(folder: Path) -> bool:
@@ -163,32 +160,16 @@ def over(e: Experiment, begun: str) -> str:
     A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
     has damaged files.
     """
-    record = read_run_record(e.folder)
+    folder = folder_in_use(e)
+    record = read_run_record(folder)
     ended_since = (record.end or "") >= begun
     if record.status == "failed" and ended_since:
         return "refused" if record.refused else "failed"
-    if record.status not in DONE or not (ended_since or done(e)):
+    if record.status not in DONE or folder != e.folder or not (ended_since or done(e)):
         return ""
     if record.stopped_early:
         return "stopped early"
     return record.status
-
-
-def fail(e: Experiment, why: str, refused: bool = False) -> None:
-    """Record in run.json that a run failed and why, unless another worker holds its lock."""
-    lock = Lock(e.folder)
-    with suppress(ConfigError, OSError):
-        lock.take()
-        write_text(e.folder / "config.toml", tomli_w.dumps(e.table()))
-        identity = RunRecord(format=FORMATS["run folder"], name=e.name, label=e.method()[0].label, start=now())
-        identity.versions = {"decentral": __version__}
-        record = RunRecord.of(identity.content | read_run_record(e.folder).content)
-        record.status = "failed"
-        record.why = why
-        record.refused = refused
-        record.end = now()
-        write_record(e.folder, record)
-    lock.release()
 
 
 def record_error(e: Experiment, error: BaseException, begun: str) -> None:
@@ -196,24 +177,26 @@ def record_error(e: Experiment, error: BaseException, begun: str) -> None:
     if over(e, begun) or busy(e.folder):
         return
     if isinstance(error, DecentralError):
-        fail(e, str(error), refused=not (e.folder / "trace.csv").exists())
+        record_failure(e, str(error), refused=not (folder_in_use(e) / "trace.csv").exists())
     else:
-        fail(e, import_failure(error, ""))
+        record_failure(e, import_failure(error, ""))
 
 
-def continued(e: Experiment, try_remedies: bool = True, relatives: Sequence[Path] | None = None) -> runner.Outcome:
+def continued(
+    e: Experiment, try_remedies: bool = True, relatives: Sequence[Path] | None = None, quick_seconds: float = 0.0
+) -> runner.Outcome:
     """Run an experiment in this process, from its own last checkpoint or that of one of its `relatives`, if it can be used.
 
     Raises ConfigError if the run has checkpoints and none of them can be used.
     """
-    request = Request(resume=True, relatives=relatives)
+    request = Request(resume=True, relatives=relatives, quick_seconds=quick_seconds)
     try:
         return run_as_requested(e, request, runner.Silent(), Ranks(), try_remedies)
     except ConfigError:
-        if checkpoints(e.folder) or relatives == []:
+        if checkpoints(folder_in_use(e)) or relatives == []:
             raise
     # The checkpoints of other runs may not fit.
-    return run_as_requested(e, Request(resume=True, relatives=[]), runner.Silent(), Ranks(), try_remedies)
+    return run_as_requested(e, dataclasses.replace(request, relatives=[]), runner.Silent(), Ranks(), try_remedies)
 
 
 def _relatives(runs: Sequence[Experiment], resume: bool) -> list[list[Path]]:
@@ -222,10 +205,12 @@ def _relatives(runs: Sequence[Experiment], resume: bool) -> list[list[Path]]:
     planned = {e.folder: e.settings for e in runs}
     families: defaultdict[tuple[str, str], list[Path]] = defaultdict(list)
     for out in {e.out for e in runs}:
-        stored = {path.parent for path in Path(out).glob("*/checkpoint")} - planned.keys()
-        if not resume:
-            stored = {folder for folder in stored if not _is_of_other_version(folder)}
-        for folder, settings in (planned | {folder: read_settings(folder) for folder in stored}).items():
+        stored = {path.parent for path in Path(out).glob("*/checkpoint")}
+        foreign = {folder for folder in stored if not resume and _is_of_other_version(folder)}
+        known = planned | {folder: read_settings(folder) for folder in stored - planned.keys() - foreign}
+        for folder, settings in known.items():
+            if folder in foreign:
+                continue
             if e := examples.get((str(folder.parent), settings.get("name", ""), settings.get("algorithm.name"))):
                 families[e.name, family(e, settings)].append(folder)
     return [[folder for folder in families[e.name, family(e, planned[e.folder])] if folder != e.folder] for e in runs]
@@ -290,7 +275,7 @@ def _execute(e: Experiment, relatives: list[Path], begun: str) -> None:
     try:
         if replace(e).digest != e.digest:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
-        outcome = continued(e, relatives=relatives)
+        outcome = continued(e, relatives=relatives, quick_seconds=QUICK)
     except (Exception, SystemExit) as error:
         record_error(e, error, begun)
         return
@@ -299,4 +284,4 @@ def _execute(e: Experiment, relatives: list[Path], begun: str) -> None:
     missed = bool(e.target) and outcome.status == "finished"
     if outcome.run_record.seconds < QUICK and not missed and not outcome.again:
         for part in ("checkpoint", "tables"):
-            shutil.rmtree(e.folder / part, ignore_errors=True)
+            shutil.rmtree(outcome.folder / part, ignore_errors=True)

@@ -1,7 +1,6 @@
 """What a script written for scikit-learn expects of the estimators: its parameters, its copies, its warnings."""
 
 import copy
-import errno
 import pickle
 import re
 import tempfile
@@ -95,26 +94,20 @@ def test_a_warning_about_the_model_reaches_the_user():
 
 
 @pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
-def test_no_row_reaches_a_disk(stored, tmp_path, monkeypatch):
-    written = []
-
-    def note_files(*arguments):
-        written.extend(path.name for path in tmp_path.rglob("*") if path.is_file())
-        remove(*arguments)
-
+def test_a_fit_writes_no_file(stored, tmp_path, monkeypatch):
     def refuse(*arguments, **options):
-        pytest.fail("the samples went into a temporary file")
+        pytest.fail("the fit has created a file or a folder")
 
-    remove = tempfile.TemporaryDirectory.cleanup
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr(tempfile.TemporaryDirectory, "cleanup", note_files)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tempfile, "tempdir", "/no/such/folder")
+    monkeypatch.setattr("os.mkdir", refuse)
     monkeypatch.setattr(tempfile, "NamedTemporaryFile", refuse)
     monkeypatch.setattr("decentral.data.spool.TemporaryFile", refuse)
     monkeypatch.setattr("decentral.linear_model.pooling.MOST_DENSE_ENTRIES", 0)
     monkeypatch.setattr("decentral.runner.running.attempt.CHECKPOINT_INTERVAL", 0)
     monkeypatch.setattr(lazy, "SMALL", 64)
-    Ridge().fit(stored(X[:, [0, 3, 4]]), CLASSES)
-    assert set(written) - {".lock"} == {"config.toml", "run.json", "trace.csv", "final.npz"}
+    assert Ridge().fit(stored(X[:, [0, 3, 4]]), CLASSES).n_iter_[0] > 0
+    assert not any(tmp_path.iterdir())
 
 
 def test_a_clone_keeps_what_the_model_has_requested():
@@ -158,13 +151,9 @@ def fit():
 """
 WITHOUT_FOLDER = """
 if world.rank == 1:
-    usual, tempfile.tempdir = tempfile.tempdir, "/no/such/folder"
-try:
-    fit()
-except ValueError as error:
-    print("caught", error, flush=True)
-tempfile.tempdir = None
+    tempfile.tempdir = "/no/such/folder"
 model = fit()
+print("fitted", flush=True)
 world.allreduce(model.predict(X[:, world.rank:]))
 """
 IN_WORKER = """
@@ -173,9 +162,9 @@ cross_val_score(Ridge(), X, X[:, 0], cv=2, n_jobs=2, error_score="raise")
 """
 
 
-def test_a_fault_of_one_rank_in_a_fit_reaches_all_and_one_after_it_ends_the_job():
+def test_a_rank_fits_without_a_temporary_folder_and_its_fault_afterwards_ends_the_job():
     status, out, err = mpirun(2, "-c", FIT + WITHOUT_FOLDER)
-    assert out.count("caught rank 1: a fit keeps its record") == 2, out + err
+    assert out.count("fitted") == 2, out + err
     assert status == 2 and "X has 1 features" in err, err
 
 
@@ -187,12 +176,3 @@ def test_a_rank_that_leaves_before_a_fit_ends_the_job():
 def test_a_worker_of_a_rank_is_refused():
     status, _, err = mpirun(2, "-c", FIT + IN_WORKER)
     assert status != 0 and "leave n_jobs unset" in err, err
-
-
-def test_a_failed_run_reports_its_own_cause(monkeypatch):
-    def fail(*arguments):
-        raise OSError(errno.EDQUOT, "Disk quota exceeded")
-
-    monkeypatch.setattr("decentral.storage.recorder.save_arrays", fail)
-    with pytest.raises(ValueError, match="has failed.*Disk quota exceeded"):
-        Ridge(tol=1e-2).fit(X, CLASSES)

@@ -13,14 +13,14 @@ from tests.support import hard_tables
 
 @pytest.fixture
 def records(monkeypatch):
-    """The records of the runs behind the fits."""
+    """The last attempts of the runs behind the fits."""
     found = []
     run = gossip.run_for_fit
 
     def recorded(*arguments):
-        outcome = run(*arguments)
-        found.append(outcome.record)
-        return outcome
+        result = run(*arguments)
+        found.append(result.attempts[-1].content)
+        return result
 
     monkeypatch.setattr(gossip, "run_for_fit", recorded)
     return found

@@ -167,7 +167,7 @@ def test_a_result_that_appears_during_the_wait_for_the_lock_is_checked(monkeypat
     def take_after_another_group(lock):
         monkeypatch.setattr(resume, "take", take)
         decentral.run(experiment)
-        monkeypatch.setattr(resume, "_changed_since", lambda *_: "the data")
+        monkeypatch.setattr(resume, "changed_since", lambda *_: "the data")
         take(lock)
 
     monkeypatch.setattr(resume, "take", take_after_another_group)

@@ -12,7 +12,8 @@ from decentral.autotune import draft
 from decentral.autotune.candidate import Candidate
 from decentral.errors import RunWarning
 from decentral.experiment import parse
-from decentral.runner.judging import findings, health
+from decentral.runner.judging import health
+from decentral.runner.running.ledger import Trace
 from decentral.storage.run_record import Cause
 from tests.support.watching import Warner
 
@@ -112,13 +113,13 @@ def test_a_number_of_rounds_gets_the_cause_of_auto(monkeypatch, keys, cause):
 
 
 def test_a_plateau_that_the_error_has_left_is_no_cause(monkeypatch):
-    def with_plateau(folder, columns=findings.recorded_columns):
-        trace = columns(folder)
+    def with_plateau(self, columns=Trace.columns):
+        trace = columns(self)
         for name in ("grad_norm_sq", "consensus"):
             trace[name][trace["round"] < 1100] = trace[name][1]
         return trace
 
-    monkeypatch.setattr(findings, "recorded_columns", with_plateau)
+    monkeypatch.setattr(Trace, "columns", with_plateau)
     assert run(job(rounds=1500, step_size=0.1)).record["cause"] == Cause.OUT_OF_ROUNDS
 
 

@@ -190,7 +190,7 @@ FULL = """if True:
     from decentral import cli
     from decentral import launcher
     from decentral import runner
-    runner.running.output.LARGE, save, calls = 0, checkpoint.save_private_arrays, []
+    runner.run_folder.LARGE, save, calls = 0, checkpoint.save_private_arrays, []
     def full(*these):
         calls.append(these)
         if launcher.launched_rank() == 1 and len(calls) == 1:
@@ -218,18 +218,18 @@ def test_a_checkpoint_that_fails_takes_no_other_with_it_and_one_that_is_written_
             recorder.prune([], keep)
         return {path.name for path in place.glob("run/checkpoint/*")}
 
-    lock = Lock(place / "run")
-    lock.take()
-    recorder = Recorder(lock, {}, RunRecord())
+    recorder = Recorder(place / "run")
+    recorder.lock.take()
+    recorder.begin("", RunRecord())
     written(10)
     both = written(20)
     recorder.close()
-    recorder = Recorder(lock, {}, RunRecord(), begun=place / "run" / "checkpoint" / "round-20.npz")
+    recorder.begin("", RunRecord(), start=Checkpoint.load(place / "run" / "checkpoint" / "round-20.npz"))
     assert written(30, trouble="rank 1: No space left on device") == both == {"round-10.npz", "round-20.npz"}
     (place / "run" / "checkpoint" / "round-20.0badcafe").touch()  # of the first one
     assert written(20, keep=1) == {"round-20.npz"}
     recorder.close()
-    lock.release()
+    recorder.lock.release()
 
 
 # --- one run at a time --------------------------------------------------------------------------------------------------

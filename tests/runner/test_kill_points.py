@@ -10,7 +10,7 @@ from decentral.autotune.candidate import Candidate
 from decentral.metrics import snapshots
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import cache
-from decentral.runner.running import output
+from decentral.runner import run_folder
 from tests.runner.kill_points import check_resume, copies_before_each_change, without_repeats
 
 NIDS = {"name": "nids", "step_size": 0.5}
@@ -61,5 +61,5 @@ def test_in_one_process(ending, tmp_path, monkeypatch):
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_with_checkpoints_in_parts(ending, tmp_path, monkeypatch):
     ranks = Ranks.start()
-    monkeypatch.setattr(output, "LARGE", 0)
+    monkeypatch.setattr(run_folder, "LARGE", 0)
     kill_everywhere(ending, Path(ranks.share(lambda: {"folder": str(tmp_path)})["folder"]), ranks, monkeypatch)

@@ -25,7 +25,7 @@ from decentral import algorithms, experiment, runner
 from decentral.experiment.parsing import Override
 from decentral.problems.reference import optimum
 from decentral.state import Array
-from decentral.storage.recorder import write_record
+from decentral.storage.recorder import Recorder
 from decentral.storage.records import read_final, read_record
 from decentral.storage.run_record import RunRecord
 from tests.all_cases import repetitions
@@ -256,14 +256,14 @@ BORDER = """if True:
     import numpy as np
     from decentral import cli
     from decentral import runner
-    begin = runner.running.output.Output.__init__
+    begin = runner.run_folder.RunFolder.open
     def dying(self, *arguments):
         begin(self, *arguments)
-        if self.ranks.size == 3 and self.ranks.rank == 0:
+        if self._ranks.size == 3 and self._ranks.rank == 0:
             os.kill(os.getpid(), signal.SIGKILL)
-        if self.ranks.size == 3 and self.ranks.rank == 2:
-            self.ranks.sum(np.zeros(1))
-    runner.running.output.Output.__init__ = dying
+        if self._ranks.size == 3 and self._ranks.rank == 2:
+            self._ranks.sum(np.zeros(1))
+    runner.run_folder.RunFolder.open = dying
     sys.exit(cli.main(sys.argv[1:]))"""
 
 
@@ -399,7 +399,7 @@ def test_a_run_that_lost_ranks_does_not_pass_for_a_whole_one(here: Path) -> None
     sets = [*EASY, "rounds=30", "algorithm.name=nids", "algorithm.step_size=0.4", "record.checkpoint=10"]
     first = decentral.run(experiment.load("small.toml", sets))
     loss = {"round": 20, "agents": [5, 6], "ranks": [2], "edges": 7}
-    write_record(first.folder, RunRecord.of(first.record | {"lost": [loss]}))
+    Recorder(first.folder).write(RunRecord.of(first.record | {"lost": [loss]}))
     with pytest.warns(decentral.errors.RunWarning, match="agents 5 and 6 were lost in this stored run"):
         assert decentral.run(experiment.load("small.toml", sets)).again
 
@@ -429,7 +429,7 @@ def test_a_longer_run_goes_on_from_one_that_lost_the_same_agents_by_its_configur
 def test_a_run_that_was_stopped_before_its_first_checkpoint_says_that_it_starts_over(here: Path) -> None:
     sets = [*EASY, "rounds=30", "algorithm.name=nids", "algorithm.step_size=0.4"]
     first = decentral.run(experiment.load("small.toml", sets))
-    write_record(first.folder, RunRecord.of(first.record | {"status": "running"}))  # as one that was killed
+    Recorder(first.folder).write(RunRecord.of(first.record | {"status": "running"}))  # as one that was killed
     for checkpoint in (first.folder / "checkpoint").glob("*"):
         checkpoint.unlink()
     watch = Watch()

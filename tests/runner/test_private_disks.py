@@ -38,10 +38,10 @@ record = { every = 1, checkpoint = 2, best = "test_loss" }
 FIRST_DIES = """
 import os, sys
 from decentral import cli, launcher
-from decentral.runner.running.output import Output
+from decentral.runner.run_folder import RunFolder
 
 if launcher.launched_rank() == 0:
-    Output._prune = lambda *arguments: os.kill(os.getpid(), 9)
+    RunFolder._prune = lambda *arguments: os.kill(os.getpid(), 9)
 sys.exit(cli.main(sys.argv[1:]))
 """
 JOB = """

@@ -14,7 +14,7 @@ from decentral.cli.preview import preview
 from decentral.errors import BEGAN_AGAIN, ConfigError
 from decentral.report import Run
 from decentral.storage.record_migration import upgrade
-from decentral.storage.recorder import write_record
+from decentral.storage.recorder import Recorder
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import Inputs, Loss, RunRecord
 from decentral.storage.typed_json import JsonObject
@@ -129,11 +129,11 @@ def test_a_new_record_has_the_given_keys_in_the_given_order():
 @pytest.mark.core
 def test_rewriting_keeps_unknown_keys_and_stores_no_upgrade():
     content = {"new": [1], "status": "diverged", "why": "NaN: try a smaller step_size", "cost": {"t_g": 1, "new": 2}}
-    write_record(Path(), RunRecord.of(content))
+    Recorder(Path()).write(RunRecord.of(content))
     record = read_run_record(Path())
     assert record.why == "NaN"
     record.cost.t_g = 3
-    write_record(Path(), record)
+    Recorder(Path()).write(record)
     assert json.dumps(json.loads(Path("run.json").read_text())) == json.dumps(content | {"cost": {"t_g": 3, "new": 2}})
 
 
@@ -159,7 +159,7 @@ def test_what_older_releases_recorded_otherwise():
 @pytest.mark.core
 def test_a_value_of_the_wrong_type_is_reported_where_it_is_needed():
     outcome = decentral.run(SMALL, try_remedies=False)
-    write_record(outcome.folder, RunRecord.of(outcome.record | {"git": 5, "lost": "agent 3"}))
+    Recorder(outcome.folder).write(RunRecord.of(outcome.record | {"git": 5, "lost": "agent 3"}))
     run = Run.read(outcome.folder)
     assert run.label == "NIDS"
     with pytest.raises(ConfigError, match=f'{outcome.folder.name} cannot be read as a run folder: in run.json, "lost"'):
@@ -236,6 +236,6 @@ def test_a_checkpoint_from_before_a_loss_is_weighted_by_the_samples_of_that_time
     later = run_on_sites(TASK, 61)
     after_loss = run_on_sites(TASK, 3)
     (later.folder / "final.npz").unlink()
-    write_record(later.folder, after_loss.run_record)
+    Recorder(later.folder).write(after_loss.run_record)
     assert exported_mean(later) == pytest.approx(exported_mean(whole))
     assert exported_mean(later) == pytest.approx(160 / 288, abs=0.05)

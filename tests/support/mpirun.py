@@ -52,7 +52,7 @@ def ours(err: str) -> list[str]:
 RUN = ("-m", "decentral", "run", "small.toml")
 APART = (
     "-c",
-    "import sys; from decentral import cli, runner; runner.running.output.LARGE = 0; sys.exit(cli.main(sys.argv[2:]))",
+    "import sys; from decentral import cli, runner; runner.run_folder.LARGE = 0; sys.exit(cli.main(sys.argv[2:]))",
     "decentral",
 )
 """The command `decentral`, whose ranks write their own rows to checkpoints, as those of large states do."""

@@ -13,7 +13,7 @@ import decentral
 from decentral.errors import ConfigError, ProblemError, RunWarning
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_problem import TaskProblem
-from decentral.runner.running import output
+from decentral.runner import run_folder
 from tests.tasks import jobs
 
 
@@ -61,7 +61,7 @@ def test_a_run_of_an_earlier_release_keeps_the_names_of_its_scores(monkeypatch):
         jobs.run(at_sites(), **keys)
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(TaskProblem, "recorded_name", lambda problem, name: name)
-        earlier_release.setattr(output, "version", lambda: "0.17.0")
+        earlier_release.setattr(run_folder, "version", lambda: "0.17.0")
         jobs.run(at_sites(), **keys)
     continued = jobs.run(at_sites(), resume=True, rounds=6, **keys)
     assert np.isfinite(continued.trace["test_f1"]).tolist() == [True] * 7

@@ -12,7 +12,7 @@ from safetensors.torch import load_file, save_file
 import decentral
 from decentral.errors import ConfigError, ProblemError, RunWarning
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.running import output
+from decentral.runner import run_folder
 from tests.tasks import jobs
 
 SCRIPT = """
@@ -61,7 +61,7 @@ def test_a_failed_run_exports_its_last_checkpoint(agent):
 @pytest.mark.mpi
 def test_a_checkpoint_in_parts_is_exported(monkeypatch, tmp_path):
     ranks = Ranks.start()
-    monkeypatch.setattr(output, "LARGE", 0)
+    monkeypatch.setattr(run_folder, "LARGE", 0)
     outcome = jobs.run(graph=f"star:{ranks.size + 1}", out=ranks.share(lambda: {"out": str(tmp_path)})["out"])
     if ranks.rank == 0:
         expected = exported(outcome)

@@ -18,7 +18,7 @@ from decentral.experiment import Experiment, auto_rounds
 from decentral.metrics.names import ERRORS, METRICS, VANISHING, WORST
 from decentral.metrics.trend import is_untrained
 from decentral.runner.judging.final_checks import ROUNDS_TO_LEARN
-from decentral.runner.outcome import Ending, Reason, recorded_columns
+from decentral.runner.outcome import Ending, Reason
 from decentral.state import Array
 from decentral.storage.run_record import Cause, FinalLosses, RunRecord
 
@@ -54,10 +54,7 @@ class Result:
     record: RunRecord
     ending: Ending
     began_untrained: bool
-
-    @cached_property
-    def trace(self) -> dict[str, Array]:
-        return recorded_columns(self.experiment.folder)
+    trace: Mapping[str, Array]
 
     @cached_property
     def metric(self) -> str:

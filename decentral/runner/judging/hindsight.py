@@ -1,6 +1,6 @@
 """The cause of a run that has made its number of rounds: the one for which rounds = "auto" would have ended it.
 
-The rules of `health` read the stored trace, so both kinds of run share one diagnosis. Only rank 0 has that trace.
+The rules of `health` read the trace, so both kinds of run share one diagnosis. Only rank 0 has that trace.
 """
 
 from __future__ import annotations

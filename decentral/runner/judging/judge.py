@@ -13,19 +13,19 @@ All ranks reach the same ending. Only rank 0 has the whole trace, so only it app
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 
 from decentral import logs
-from decentral.errors import ConfigError, Notice, Topic
+from decentral.errors import Notice, Topic
 from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
+from decentral.loop import Setup
 from decentral.runner.judging import coefficient_error, final_checks, findings, health, hindsight, task_faults
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
 from decentral.runner.judging.target_checks import OF_WORST, TargetChecks
 from decentral.runner.outcome import Ending, Reason
-from decentral.runner.running.output import Output
+from decentral.runner.running.ledger import Ledger
 from decentral.storage import final
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause
@@ -47,18 +47,21 @@ class Judge:
         has_warned: Whether this or an earlier attempt has warned that the run takes far longer than expected.
     """
 
-    def __init__(self, experiment: Experiment, output: Output, has_warned: bool, is_fit: bool = False):
+    def __init__(
+        self, experiment: Experiment, setup: Setup, ledger: Ledger, has_warned: bool = False, is_fit: bool = False
+    ):
         self.experiment = experiment
-        self.output = output
+        self.setup = setup
+        self.ledger = ledger
         self.has_warned = has_warned
         self.is_fit = is_fit
-        self.course = Course(experiment, output.setup, output.metrics, output.start)
-        self.stopping = Stopping(experiment.target, output.metrics.maximized, output.metrics.objective)
-        self.checks = TargetChecks(self.course, output.row_rounds, output.start, may_end_late=is_fit)
+        self.course = Course(experiment, setup, ledger.metrics, ledger.start)
+        self.stopping = Stopping(experiment.target, ledger.metrics.maximized, ledger.metrics.objective)
+        self.checks = TargetChecks(self.course, ledger.row_rounds, ledger.start, may_end_late=is_fit)
         self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
         self._progress_rules = self._choose_progress_rules()
-        self._final_rules = final_checks.rules_for(experiment, output.setup)
-        self._needs_accuracy = not is_fit and coefficient_error.goes_on(experiment, output.setup)
+        self._final_rules = final_checks.rules_for(experiment, setup)
+        self._needs_accuracy = not is_fit and coefficient_error.goes_on(experiment, setup)
 
     def _choose_progress_rules(self) -> list[health.Rule]:
         course = self.course
@@ -72,55 +75,55 @@ class Judge:
         return []
 
     def _norm_of_mean(self, index: int) -> float:
-        return final.norm_of_mean(self.output.metrics.snapshots.models(index), self.output.setup.hood)
+        return final.norm_of_mean(self.ledger.metrics.snapshots.models(index), self.setup.hood)
 
     def examine(self, index: int, row: Row) -> Ending | None:
         """Return the ending at row `index` of the last evaluation, if any. The row may gain its worst agent."""
-        with self.output.overhead.counting("metrics"):
+        with self.ledger.overhead.counting("metrics"):
             if ending := health.first_ending(self._divergence_rules, index, row):
                 return ending
-            if self.output.overtime is not None:
-                return self._examine_in_overtime(index, row, self.output.overtime)
+            if self.ledger.overtime is not None:
+                return self._examine_in_overtime(index, row, self.ledger.overtime)
             if self.stopping.lacking(row):
                 row |= self._worst_at_target(index, row)
             if self.stopping.is_reached(row):
                 self._follow_best(row)
                 return self._ending_at_target(index, row)
             self.checks.note_miss(row)
-            if not self.output.records(int(row["round"])):
+            if not self.ledger.records(int(row["round"])):
                 return None
             ending = self._check_progress(index, row)
-            is_at_limit = self.experiment.has_auto_rounds and row["round"] == self.output.end
+            is_at_limit = self.experiment.has_auto_rounds and row["round"] == self.ledger.end
             if is_at_limit or (ending and self.leaves_models(ending)):
-                row |= self.stopping.worst(row, self.output.metrics.models_of(index))
+                row |= self.stopping.worst(row, self.ledger.metrics.models_of(index))
         return ending or self._follow_best(row)
 
     def _ending_at_target(self, index: int, row: Row) -> Ending | None:
         """End the attempt at a row that meets the target, unless its coefficients must become more accurate."""
-        output = self.output
+        ledger = self.ledger
         k = int(row["round"])
         if self._needs_accuracy:
-            models = output.metrics.models_of(index)
-            output.has_accurate_coefficients = coefficient_error.is_accurate(self.experiment, output.setup, models)
-        if output.has_accurate_coefficients or not self._needs_accuracy:
+            models = ledger.metrics.models_of(index)
+            ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.experiment, self.setup, models)
+        if ledger.has_accurate_coefficients or not self._needs_accuracy:
             return Ending(Reason.TARGET_REACHED, k)
-        if output.overtime is None:
+        if ledger.overtime is None:
             log.info(
                 f"round {k} meets the target. The run goes on until the coefficients of the wide table are accurate"
             )
-            output.overtime = coefficient_error.Overtime(dict(self.experiment.target), k)
+            ledger.overtime = coefficient_error.Overtime(dict(self.experiment.target), k)
             self.checks.end()
-        output.overtime.note_miss(k)
+        ledger.overtime.note_miss(k)
         return None
 
     def _examine_in_overtime(self, index: int, row: Row, overtime: coefficient_error.Overtime) -> Ending | None:
         """A stall now ends the run, since a restart would lose the first round at the target."""
         k = int(row["round"])
-        if not self.output.records(k):
+        if not self.ledger.records(k):
             return None
-        is_tested = k >= overtime.next_test or k == self.output.end
+        is_tested = k >= overtime.next_test or k == self.ledger.end
         if is_tested or k == overtime.first:
-            row |= self.stopping.worst(row, self.output.metrics.models_of(index))
+            row |= self.stopping.worst(row, self.ledger.metrics.models_of(index))
         early_ending = self._follow_best(row)
         if is_tested and self.stopping.is_reached(row) and (ending := self._ending_at_target(index, row)):
             return ending
@@ -132,19 +135,19 @@ class Judge:
         """Return the metrics of the worst agent that a row lacks, or nothing if they miss the target."""
         found = self.checks.worst.get(int(row["round"]))
         if found is None:
-            return self.stopping.confirm(row, self.output.metrics.models_of(index))
+            return self.stopping.confirm(row, self.ledger.metrics.models_of(index))
         if self.stopping.is_reached({OF_WORST: found}):
             return {OF_WORST: found}
         self.stopping.suspected = {OF_WORST: found}
         return {}
 
     def _check_progress(self, index: int, row: Row) -> Ending | None:
-        if self.experiment.has_auto_rounds and int(row["round"]) not in self.output.row_rounds:
+        if self.experiment.has_auto_rounds and int(row["round"]) not in self.ledger.row_rounds:
             return None  # Only max_rounds has made this row, and a run with a higher limit must end alike.
         if not self._progress_rules or not self.course.note(row):
             return None
         ending = health.first_ending(self._progress_rules, index, row)
-        if ending is None and self.experiment.has_auto_rounds and self.output.overtime is None:
+        if ending is None and self.experiment.has_auto_rounds and self.ledger.overtime is None:
             if self.is_fit and self._is_slow(row):
                 return Ending(Reason.FINISHED, int(row["round"]), "Newton steps will finish the fit", Cause.ROUND_LIMIT)
             self._warn_if_late(row)
@@ -157,12 +160,12 @@ class Judge:
 
     def _follow_best(self, row: Row) -> Ending | None:
         """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
-        best = self.output.best
-        metrics = self.output.metrics
+        best = self.ledger.best
+        metrics = self.ledger.metrics
         if not metrics.keeps_mean or metrics.shared.mean is None:
             return None
         if best.update(row):
-            self.output.keep_best(metrics.shared.mean.models)
+            self.ledger.new_best = metrics.shared.mean.models
         if not best.ends_run:
             return None
         why = f"stopped early: {best.metric} has not improved since round {best.round}"
@@ -172,7 +175,7 @@ class Judge:
         """Return the rounds from the latest row to the target, at the measured rate, or infinity if they are unknown."""
         if not self.experiment.has_auto_rounds or not row:
             return math.inf
-        if self.output.overtime is not None:
+        if self.ledger.overtime is not None:
             return self.course.rounds_to_fall(FURTHER_FALL)
         return self.course.forecast(row, self.stopping.suspected)
 
@@ -209,10 +212,10 @@ class Judge:
 
     def after_last_round(self, end: End) -> Ending:
         """Return the ending of an attempt that has made all its rounds."""
-        if self.output.overtime is not None:
-            why = f"round {end.round}: the coefficients are not accurate, though round {self.output.overtime.first} met the target"
+        if self.ledger.overtime is not None:
+            why = f"round {end.round}: the coefficients are not accurate, though round {self.ledger.overtime.first} met the target"
             return Ending(Reason.FINISHED, end.round, why, Cause.INACCURATE)
-        with self.output.overhead.counting("metrics"):
+        with self.ledger.overhead.counting("metrics"):
             for rule in self._final_rules:
                 if ending := rule(self.course, end):
                     return ending
@@ -223,40 +226,40 @@ class Judge:
 
     def review(self, ending: Ending, end: End) -> Ending:
         """Return the final form of an ending, and enter its cause and the warnings in the run's record."""
-        output = self.output
+        ledger = self.ledger
         if self.experiment.kind.is_task:
-            with output.overhead.counting("control"):
-                ending = task_faults.with_true_cause(ending, output.setup)
+            with ledger.overhead.counting("control"):
+                ending = task_faults.with_true_cause(ending, self.setup)
         if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
             return ending
-        if (ending.reason is Reason.TARGET_REACHED or output.overtime) and output.row_rounds.thins_out:
-            output.record.last_miss = self.checks.approach.last_miss
-        entry = output.attempts[-1]
+        if (ending.reason is Reason.TARGET_REACHED or ledger.overtime) and ledger.row_rounds.thins_out:
+            ledger.record.last_miss = self.checks.approach.last_miss
+        entry = ledger.attempts[-1]
         if ending.reason in STALLS and self.course.errors:
             entry.least_error = self.course.errors.least
         if end.x is not None and self.experiment.target:
             entry.miss = min(self.course.miss(end.last_row, self.experiment.target), 1e300)
         if ending.reason.blames_step_sizes:
             ending = self._with_consequence(ending, end)
-        with output.overhead.counting("metrics"):
+        with ledger.overhead.counting("metrics"):
             if not self.is_fit:  # Nobody reads the record of a fit.
-                final_checks.measure(self.course, ending, end, output.record)
-            output.warnings += final_checks.warnings(self.course, ending, end, output.best)
-        if output.recorder and not ending.restarts:
-            with suppress(OSError, ConfigError):  # The result stands, even if its trace cannot be read.
-                result = findings.Result(output.experiment, output.record, ending, self._began_untrained())
-                if result.should_have_converged:
-                    result.ending = ending._replace(cause=hindsight.cause(self.course, end, result.trace))
-                findings.enter(result)
+                final_checks.measure(self.course, ending, end, ledger.record)
+            ledger.warnings += final_checks.warnings(self.course, ending, end, ledger.best)
+        if ledger.ranks.rank == 0 and not ending.restarts and not self.is_fit:
+            trace = ledger.trace.columns()
+            result = findings.Result(ledger.experiment, ledger.record, ending, self._began_untrained(), trace)
+            if result.should_have_converged:
+                result.ending = ending._replace(cause=hindsight.cause(self.course, end, trace))
+            findings.enter(result)
         return ending
 
     def _with_consequence(self, ending: Ending, end: End) -> Ending:
         """Decide what follows an instability. Only that is answered by a restart, which takes smaller steps."""
         e = self.experiment
-        may_restart = self.output.setup.may_restart
+        may_restart = self.setup.may_restart
         if not e.has_auto_rounds:
             return ending._replace(restarts=may_restart)
-        if may_restart and ending.round >= self.output.end:
+        if may_restart and ending.round >= self.ledger.end:
             ending = ending._replace(
                 detail=f"{ending.detail}. max_rounds = {e.max_rounds} leaves no round for a restart"
             )
@@ -269,7 +272,7 @@ class Judge:
         return ending
 
     def _restarts_were_futile(self) -> bool:
-        errors = [entry.least_error for entry in self.output.attempts if entry.reason != Reason.AGENTS_LOST]
+        errors = [entry.least_error for entry in self.ledger.attempts if entry.reason != Reason.AGENTS_LOST]
         earlier = [error for error in errors[:-FUTILE_RESTARTS] if error is not None]
         if not earlier:
             return False
@@ -278,6 +281,6 @@ class Judge:
     def _began_untrained(self) -> bool:
         """A checkpoint, a PyTorch module and given weights other than zero may all be fitted already."""
         x0 = self.experiment.x0
-        if self.output.start is not None or x0 == "model":
+        if self.ledger.start is not None or x0 == "model":
             return False
-        return x0 == "random" or isinstance(x0, float) or not self.output.setup.start.any()
+        return x0 == "random" or isinstance(x0, float) or not self.setup.start.any()

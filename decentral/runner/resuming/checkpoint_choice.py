@@ -49,6 +49,7 @@ class Request:
     Attributes:
         relatives: The other run folders that it may continue from. With None, these are all of the same name.
         may_keep_defaults: Whether it may be a stored run with former defaults, which has another folder.
+        quick_seconds: A run in one process whose rounds take less writes no last checkpoint, unless it misses its target.
     """
 
     force: bool = False
@@ -56,6 +57,7 @@ class Request:
     accept_changes: bool = False
     relatives: Sequence[Path] | None = None
     may_keep_defaults: bool = False
+    quick_seconds: float = 0.0
 
 
 @dataclass

@@ -26,6 +26,7 @@ from decentral.storage.folder import LOCK, Lock, make_private, remove_parts, rep
 from decentral.storage.recorder import record_text, unwritable
 from decentral.storage.records import BEST, DONE, TRAINING, read_arrays, read_best, read_run_record
 from decentral.storage.run_record import RunRecord
+from decentral.transport.overhead import Overhead
 
 APPENDED = ("trace.csv", TRAINING)
 FILES = ("config.toml", layout.FILE, BEST, *APPENDED)
@@ -38,7 +39,7 @@ class Copies:
     Those that return a text say why a copy could not be written, or return "". The others raise ConfigError.
 
     Attributes:
-        sent_bytes: On rank 0, the bytes of the files that all copies have received.
+        overhead: Where rank 0 counts the bytes of the files that the copies receive.
     """
 
     def __init__(self, e: Experiment, disks: Disks):
@@ -46,13 +47,13 @@ class Copies:
         self.disks = disks
         self.ranks = disks.ranks
         self.folder = disks.folder
-        self.sent_bytes = 0
+        self.overhead = Overhead({})
         self._has_copy = disks.is_keeper and self.ranks.rank > 0
         self._lock = Lock(self.folder)
         self._sent: dict[str, int] = {}  # on rank 0, the bytes of each file that the copies have
 
     def lock(self) -> None:
-        _require(self._on_each(lambda: take(self._lock)))
+        self.change_each(lambda: take(self._lock))
 
     def release(self) -> None:
         """Unlock this rank's copy, and remove it if nothing was written."""
@@ -69,7 +70,7 @@ class Copies:
             if read_run_record(self.folder).status in DONE:
                 move_outdated(self.e, self._lock, "the run is repeated")
 
-        _require(self._on_each(move))
+        self.change_each(move)
 
     def forget_checkpoints(self) -> None:
         """Delete the index of each checkpoint. Its parts stay for as long as rank 0 has its index."""
@@ -78,7 +79,7 @@ class Copies:
             for path in checkpoints(self.folder):
                 path.unlink()
 
-        _require(self._on_each(forget))
+        self.change_each(forget)
 
     def begin(self, record: RunRecord, start: Checkpoint | None, unused: list[str]) -> None:
         """Follow rank 0, which has opened its folder, and has set aside the checkpoints with the stems `unused`.
@@ -105,7 +106,9 @@ class Copies:
             if best:
                 save_arrays(self.folder / BEST, best)
 
-        _require(self._on_each(clear) or self.update(record))
+        self.change_each(clear)
+        if trouble := self.update(record):
+            raise ConfigError(trouble)
 
     def _best_at(self, start: Checkpoint | None) -> dict[str, Array]:
         """Return the best model of a checkpoint from this disk's index. `update` corrects a wrong or missing one."""
@@ -245,7 +248,7 @@ class Copies:
             if self.ranks.rank in route:
                 streams[name] = self.disks.relay(sources.get(name), size, route)
             if self.ranks.rank == 0:
-                self.sent_bytes += (len(route) - 1) * size
+                self.overhead.sent["storage"] += (len(route) - 1) * size
 
         def write() -> None:
             for name in absent:
@@ -259,6 +262,11 @@ class Copies:
             for _ in stream:  # Rank 0 sends here, and the others pass on what they could not write.
                 pass
         return self._first(trouble)
+
+    def change_each(self, change: Callable[[], object]) -> None:
+        """Call `change` on each rank that keeps a copy."""
+        if trouble := self._on_each(change):
+            raise ConfigError(trouble)
 
     def _on_each(self, change: Callable[[], object]) -> str:
         if self.disks.is_shared:
@@ -275,11 +283,6 @@ class Copies:
 
     def _first(self, trouble: str) -> str:
         return next(filter(None, self.ranks.all_gather(trouble)), "")
-
-
-def _require(trouble: str) -> None:
-    if trouble:
-        raise ConfigError(trouble)
 
 
 def _span(source: IO[bytes]) -> tuple[int, int]:

@@ -22,7 +22,7 @@ from decentral.storage.checkpoint import Checkpoint, checkpoints, intact
 from decentral.storage.disks import Disks
 from decentral.storage.models import agents_of
 from decentral.storage.newest import state_to_continue
-from decentral.storage.recorder import unwritable, write_record
+from decentral.storage.recorder import Recorder, unwritable
 from decentral.storage.records import DONE, read_run_record
 from decentral.storage.run_record import RunRecord
 
@@ -55,7 +55,7 @@ class Inventory:
     sizes: dict[str, int] = field(default_factory=dict)
 
 
-def follow_newest(e: Experiment, disks: Disks, request: Request) -> None:
+def follow_newest(e: Experiment, disks: Disks, request: Request, recorder: Recorder) -> None:
     """Give rank 0's folder the newest complete checkpoint of any disk, or raise ConfigError. COLLECTIVE."""
     if disks.is_shared and not request.resume:
         return
@@ -81,7 +81,7 @@ def follow_newest(e: Experiment, disks: Disks, request: Request) -> None:
             )
         else:
             disks.ranks.share(lambda: _keep_other_work(disks.folder, records))
-            _take_over(disks, chosen, every[chosen.rank], known[chosen.rank])
+            _take_over(disks, chosen, every[chosen.rank], known[chosen.rank], recorder)
             return
         if chosen.rank == 0 or records[chosen.rank].status not in DONE:
             raise refusal
@@ -165,7 +165,7 @@ def _inventory(disks: Disks) -> Inventory:
     return inventory
 
 
-def _take_over(disks: Disks, chosen: Index, inventory: Inventory, indexes: list[Index]) -> None:
+def _take_over(disks: Disks, chosen: Index, inventory: Inventory, indexes: list[Index], recorder: Recorder) -> None:
     """Copy the trace, the record and the newer indexes from the disk that has `chosen` to rank 0's."""
     log.info(f"{disks.hosts[chosen.rank]} has round {chosen.round}, which is newer than the first host's folder")
     record = RunRecord.of(inventory.record)
@@ -173,19 +173,19 @@ def _take_over(disks: Disks, chosen: Index, inventory: Inventory, indexes: list[
     for name in FILES:
         if name in inventory.sizes:
             _fetch(disks, chosen.rank, name, inventory.sizes[name])
-    disks.ranks.share(lambda: _store(disks.folder, record))
+    disks.ranks.share(lambda: _store(recorder, record))
     for index in reversed(indexes):  # These come last, so that an interrupted copy is repeated.
         if index.progress >= chosen.progress:
             name = f"checkpoint/{index.name}"
             _fetch(disks, index.rank, name, inventory.sizes[name])
 
 
-def _store(folder: Path, record: RunRecord) -> None:
+def _store(recorder: Recorder, record: RunRecord) -> None:
     try:
-        (folder / "checkpoint").mkdir(exist_ok=True)
-        write_record(folder, record)
+        (recorder.folder / "checkpoint").mkdir(exist_ok=True)
+        recorder.write(record)
     except OSError as error:
-        raise unwritable(folder, error) from None
+        raise unwritable(recorder.folder, error) from None
 
 
 def _fetch(disks: Disks, sender: int, name: str, size: int) -> None:

@@ -11,8 +11,8 @@ import tomli_w
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment.schema import Experiment
-from decentral.storage.folder import Lock, write_text
-from decentral.storage.recorder import write_record
+from decentral.storage.folder import write_text
+from decentral.storage.recorder import Recorder
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import RunRecord
 
@@ -29,19 +29,19 @@ def relabel(e: Experiment) -> None:
     changed = [table for table, label in labels.items() if table in config and config[table].get("label") != label]
     if not changed or not read_run_record(e.folder):
         return
-    lock = Lock(e.folder)
+    recorder = Recorder(e.folder)
     try:
-        lock.take(patience=0)
+        recorder.lock.take(patience=0)
         record = RunRecord.of(json.loads((e.folder / "run.json").read_text(encoding="utf-8")))
         _set_label(record.parameters, labels["algorithm"])
-        write_record(e.folder, record)
+        recorder.write(record)
         for table in changed:
             _set_label(config[table], labels[table])
         write_text(e.folder / "config.toml", tomli_w.dumps(config))  # last, so that an interrupted update is repeated
     except (ConfigError, OSError) as error:
         log.warning(f"cannot update {changed[0]}.label in {e.folder}, so the run keeps its earlier label: {error}")
     finally:
-        lock.release()
+        recorder.lock.release()
 
 
 def _set_label(table: dict[str, Any], label: str | None) -> None:

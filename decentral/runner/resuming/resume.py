@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -38,11 +39,17 @@ OUTDATED = ".outdated"
 RERUN = "--force, or force=True, runs it again"
 
 
-def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> Outcome | str:
-    """Return the stored result if it can be reused. Otherwise say why it cannot, or return "" if there is none. COLLECTIVE.
+@dataclass(frozen=True)
+class Outdated:
+    """Why the result in a run's folder cannot be reused. `why` is empty if there is none."""
 
-    Unless it is reused, rank 0 holds the lock afterwards.
-    """
+    why: str = ""
+    voids_checkpoints: bool = False
+    is_of_other_version: bool = False
+
+
+def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> Outcome | Outdated:
+    """Return the stored result if it can be reused. Otherwise rank 0 holds the lock afterwards. COLLECTIVE."""
     stored = RunRecord()
     if not request.force:
         stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
@@ -62,10 +69,7 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
             take(lock)
             record = RunRecord() if request.force else done(e)
             if not record or record == stored:  # Otherwise another process has held the lock, and finished.
-                if doubt or (e.kind.unverifiable(e) and outdated):  # Nor may its checkpoints be used.
-                    move_outdated(e, lock, outdated)
-                    return {}
-                return {"outdated": outdated}
+                return {}
             lock.release()
             return {"finished_meanwhile": True}
         _warn_if_outdated(e, stored, ranks)
@@ -77,7 +81,9 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
         return stored_result(e, ranks, lock, request)
     record = upgrade(plan.get("record", {}), e.folder)
     if not record:
-        return str(plan.get("outdated", ""))
+        if not outdated:
+            return Outdated()
+        return Outdated(outdated, bool(doubt or e.kind.unverifiable(e)), bool(stored.other_version))
     x = ranks.together(lambda: _models(e, record) if ranks.rank == 0 else None)
     if e.record.final == "mean":
         record.final = "mean"
@@ -86,7 +92,7 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
 
 def _why_outdated(e: Experiment, stored: RunRecord, ranks: Ranks) -> str:
     """Return why a stored result is not the one that is asked for, or "". COLLECTIVE."""
-    if stored and (what := _changed_since(e, stored, ranks)):
+    if stored and (what := changed_since(e, stored, ranks)):
         return f"{what} changed since the stored run"
     if stored and _lacks_models(e, stored):
         return "the stored run has only the mean model"
@@ -138,27 +144,7 @@ def _doubt_about_sites(record: RunRecord, ranks: Ranks) -> str:
     return ""
 
 
-def set_aside_if_outdated(e: Experiment, resume: bool) -> str:
-    """Move stored work that a study must repeat into the folder `OUTDATED` beside it. Return the reason, or ""."""
-    record = read_run_record(e.folder)
-    why = ""
-    if record and not resume:
-        why = doubt_about(e, record)
-    if not why and done(e) and (what := _changed_since(e, record, Ranks())):
-        why = f"{what} changed since the stored run"
-    if not why:
-        return ""
-    lock = Lock(e.folder)
-    try:
-        take(lock)
-        if read_run_record(e.folder) == record:  # else another process was first
-            move_outdated(e, lock, why)
-    finally:
-        lock.release()
-    return why
-
-
-def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
+def changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
     """Return the subject of the verb "changed", or "". COLLECTIVE."""
     if unverifiable := e.kind.unverifiable(e):
         return f"{unverifiable} may have"
@@ -176,14 +162,19 @@ def move_outdated(e: Experiment, lock: Lock, why: str) -> None:
 
 def move_to_outdated(folder: Path, why: str) -> None:
     """Move a folder whole into `OUTDATED`, and say why."""
-    place = folder.parent / OUTDATED / folder.name
     try:
-        place.mkdir(parents=True, exist_ok=True)
-        place /= next(str(n) for n in count(1) if not (place / str(n)).exists())
-        folder.rename(place)
+        place = move_away(folder)
     except OSError as error:
         raise ConfigError(f"{why}, and {folder} cannot be moved ({error}): {RERUN}") from None
     log.warning(f"{why}, so it runs again. The earlier result is now in {place}")
+
+
+def move_away(folder: Path) -> Path:
+    """Move a folder to the next free number in `OUTDATED`, and return that place. Raises OSError."""
+    place = folder.parent / OUTDATED / folder.name
+    place.mkdir(parents=True, exist_ok=True)
+    place /= next(str(n) for n in count(1) if not (place / str(n)).exists())
+    return folder.rename(place)
 
 
 def done(e: Experiment) -> RunRecord:

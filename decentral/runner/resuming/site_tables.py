@@ -10,11 +10,12 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from decentral.loop import Setup
-from decentral.state import Array
+from decentral.state import Array, rows
 from decentral.storage.checkpoint import Checkpoint, opened
 from decentral.storage.folder import save_private_arrays
 
@@ -25,6 +26,13 @@ def new_token() -> str:
 
 def _folders(folder: Path, setup: Setup) -> list[Path]:
     return [folder / "tables" / str(agent) for agent in setup.graph.ids[setup.hood.agents]]
+
+
+def of_state(state: Any, setup: Setup) -> dict[str, Array]:
+    """Return the arrays with a row per sample, if each agent has its own data file. They do not leave their rank."""
+    if setup.data is None or setup.data.shares is None:
+        return {}
+    return {name: setup.hood.take(array) for name, kind, array in rows(state) if kind == "samples"}
 
 
 def save(folder: Path, setup: Setup, k: int, token: str, tables: Mapping[str, Array]) -> str:

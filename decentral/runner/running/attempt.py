@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral import logs
-from decentral.data import scratch
 from decentral.errors import ConfigError, DivergedError
 from decentral.experiment.schema import RecordTable
 from decentral.experiment.spacing import log_spacing
-from decentral.loop import rounds
+from decentral.loop import Setup, rounds
 from decentral.metrics import of_state
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import COMPRESSION_ERROR
@@ -23,21 +22,24 @@ from decentral.metrics.rows import largest
 from decentral.metrics.running_statistics import statistics_of
 from decentral.neighborhood.error_tally import ErrorTally
 from decentral.neighborhood.stragglers import Patience
+from decentral.preparation.prepare import closed_on_error
 from decentral.problems.neural import masked_entries, restore_masked
 from decentral.runner.judging.final_checks import End
 from decentral.runner.judging.health import finite
 from decentral.runner.judging.judge import Judge
 from decentral.runner.outcome import Ending, Reason
-from decentral.runner.progress import Watch
+from decentral.runner.progress import Silent, Watch
 from decentral.runner.resuming.recovery import Left, OwnTraffic, Progress
 from decentral.runner.running.clock import Clock
 from decentral.runner.running.heartbeat import Heartbeat, News
+from decentral.runner.running.result import Result, add_models, add_totals
 from decentral.runner.running.signals import Interrupts
+from decentral.runner.running.sink import Sink
 from decentral.runner.running.training_log import TrainingLog
-from decentral.runner.running.user_log import UserLog
 from decentral.state import Array, rows
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause, Rest
+from decentral.transport.overhead import SETUP
 
 log = logs.Logger(__name__)
 HEARTBEAT = 0.1
@@ -64,6 +66,47 @@ class Moment(NamedTuple):
     seconds: float
 
 
+def train(
+    setup: Setup,
+    judge: Judge,
+    sinks: Sequence[Sink] = (),
+    watch: Watch | None = None,
+    interrupts: Interrupts | None = None,
+    on_begin: Callable[[Attempt], object] | None = None,
+) -> Result:
+    """Run rounds until the judge ends them, and return the result. Only the sinks write files. COLLECTIVE.
+
+    Args:
+        interrupts: It defers signals from the first round until the sinks have the result.
+        on_begin: It gets the attempt before its first round, for a caller that needs its `remains` if ranks die.
+    """
+    ledger = judge.ledger
+    interrupts = interrupts or Interrupts()
+    with closed_on_error(setup), ledger.overhead.counting(SETUP):
+        attempt = Attempt(setup, judge, sinks, watch or Silent(), interrupts)
+    if on_begin is not None:
+        on_begin(attempt)
+    with interrupts:
+        ending = attempt.run()
+        ending.note_in(ledger.attempts[-1])
+        result = Result(ending, ledger.attempts, attempt.last_row)
+        if ending.reason is Reason.AGENTS_LOST:
+            return result
+        with ledger.overhead.counting("storage"):
+            add_models(result, ledger, attempt.x, any(sink.needs_mean for sink in sinks))
+            add_totals(result, ledger, attempt.x, attempt.k, attempt.last_row.get("seconds", attempt.seconds))
+        is_unfinished = result.status == "interrupted"
+        for sink in sinks:
+            sink.end(result)
+        if not result.trouble:
+            attempt.save_later_state()
+        number = interrupts.agree(setup.hood.max)
+        if is_unfinished:
+            result.signal = number
+        interrupts.wait_for_announced()
+    return result
+
+
 class Attempt:
     """An attempt on one rank.
 
@@ -74,21 +117,21 @@ class Attempt:
         x: The final models of this rank's agents, once the attempt has finished or reached its target.
     """
 
-    def __init__(self, judge: Judge, watch: Watch, interrupts: Interrupts, user_log: UserLog):
+    def __init__(self, setup: Setup, judge: Judge, sinks: Sequence[Sink], watch: Watch, interrupts: Interrupts):
+        self.setup = setup
+        self.hood = setup.hood
         self.judge = judge
         self.course = judge.course
         self.experiment = experiment = judge.experiment
-        self.output = output = judge.output
-        self.watch = watch
-        self.user_log = user_log
+        self.ledger = ledger = judge.ledger
+        self.ranks = ledger.ranks
+        self.metrics = ledger.metrics
+        self.sinks = sinks
+        self.watch = watch if self.ranks.rank == 0 else Silent()
         self.interrupts = interrupts
-        self.setup = setup = output.setup
-        self.hood = setup.hood
-        self.ranks = output.ranks
-        self.metrics = output.metrics
-        start = output.start
+        start = ledger.start
 
-        self.end = output.end
+        self.end = ledger.end
         self.until = min([self.end, *(fault.round for fault in experiment.faults if fault.round)])
         self.k = 0
         self.seconds = 0.0
@@ -97,7 +140,7 @@ class Attempt:
             self.seconds = start.seconds
         self.state: Any = None
         self.x: Array | None = None
-        self.first_row: Row = output.first_row
+        self.first_row: Row = ledger.past.first_row
         self.last_row: Row = {}
         log_every = log_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
         self.training = TrainingLog(setup, self.ranks, log_every, setup.graph.n_agents + len(experiment.gone))
@@ -118,14 +161,13 @@ class Attempt:
         self._first_peak = 0.0  # the largest entry of the starting points
         self._flushed_at = 0.0  # by `perf_counter`, like the next
         self._save_at = np.inf
-        self._counting = output.overhead.counting
+        self._counting = ledger.overhead.counting
         self._sent_by_all = Sent()  # at the last evaluated row, like the next
         self._sent_by_this = Sent()
 
     def run(self) -> Ending:
         """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
-        if self.output.recorder:
-            self.watch.start(self.output.recorder.record.content, self.k, self.setup.first + self.setup.resolved.rounds)
+        self.watch.start(self.ledger.record.content, self.k, self.setup.first + self.setup.resolved.rounds)
         # A rank cannot leave a round alone, as its neighbors wait for its messages. It sends zeros until the next flush.
         self.hood.defer_errors = self.ranks.size > 1
         try:
@@ -138,26 +180,25 @@ class Attempt:
             assert failure is not None
             ending = failure
         finally:
-            if self.output.recorder:
-                self.watch.stop()
+            self.watch.stop()
         if ending.reason.status in ("finished", "target"):
             with self._counting("metrics"):
                 self.training.end()
-        self.output.warnings += self.training.warnings
+        self.ledger.warnings += self.training.warnings
         return self.judge.review(ending, self._end())
 
     def _end(self) -> End:
         index = self._final_index
         if index is None:
             index = self.metrics.snapshots.last_index
-        return End(self.k, self.first_row, self.last_row, index, self.x, self.output.statistics)
+        return End(self.k, self.first_row, self.last_row, index, self.x, self.ledger.statistics)
 
     def _rounds(self) -> Ending | None:
         """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
         every = self.experiment.record.checkpoint
-        states = rounds(self.setup, self.until, self.output.start, complete=False)
+        states = rounds(self.setup, self.until, self.ledger.start, complete=False)
         self.k, self.state = next(states)
-        self.training.begin(self.k, self.output.start)
+        self.training.begin(self.k, self.ledger.start)
         self._first_peak = largest(self._take_first_state())
         if self._rows_are_due() and (ending := self._flush()):
             return ending
@@ -220,7 +261,7 @@ class Attempt:
         self.hood.waited = waited
 
     def _takes_snapshot(self, k: int) -> bool:
-        return self.output.records(k) or self.judge.checks.is_due(k)
+        return self.ledger.records(k) or self.judge.checks.is_due(k)
 
     def _between_rounds(self, must_save: bool) -> Ending | None:
         """Hear from the other ranks if that is due, and then write the trace or a checkpoint if needed. COLLECTIVE."""
@@ -250,8 +291,8 @@ class Attempt:
         snapshots = self.metrics.snapshots
         if not snapshots.pending:
             return False
-        next_row = self.output.row_rounds.after(self.k)
-        if self.output.row_rounds.thins_out:
+        next_row = self.ledger.row_rounds.after(self.k)
+        if self.ledger.row_rounds.thins_out:
             if not self.judge.checks.may_wait(self.k):
                 return True
             next_row = self.k + 1
@@ -265,7 +306,7 @@ class Attempt:
 
     def _take_first_state(self) -> Array:
         """Check and record the state from which the rounds start, and return its models."""
-        hood, start = self.hood, self.output.start
+        hood, start = self.hood, self.ledger.start
         list(rows(self.state))  # refuses now what could not be saved later
         self._check_lacking_metrics()
         if self.clock and not (start and start.kinds):  # A checkpoint with a state has paid for the initialization.
@@ -292,7 +333,7 @@ class Attempt:
             if name in e.target or name == e.record.best:
                 raise ConfigError(text)
             log.warning(text)
-            self.output.warnings.append(text)
+            self.ledger.warnings.append(text)
 
     def _take_row(self, x: Array) -> None:
         with self._counting("metrics"):
@@ -310,8 +351,7 @@ class Attempt:
 
     def _own_news(self) -> News:
         now = time.perf_counter()
-        recorder = self.output.recorder
-        has_rows = bool(self.metrics.snapshots.pending) or bool(recorder and recorder.trouble)
+        has_rows = bool(self.metrics.snapshots.pending) or any(sink.is_behind for sink in self.sinks)
         rows_are_due = has_rows and now - self._flushed_at > FLUSH
         peak = 0.0
         if self.k == self.setup.first + 1:
@@ -352,8 +392,8 @@ class Attempt:
         if stragglers.decide(k, worked, paces):
             hood.rest(stragglers.every[hood.placement])
             log.info(f"from round {k} on {stragglers}")
-            if recorder := self.output.recorder:
-                recorder.record.rests = [*recorder.record.rests, Rest(round=k, every=stragglers.every.tolist())]
+            record = self.ledger.record
+            record.rests = [*record.rests, Rest(round=k, every=stragglers.every.tolist())]
         if k == self.setup.first + 1:
             self.course.set_scale(news.peak)
         rounds_per_beat = HEARTBEAT * self._beats.stretch / max(self._beats.pace or 0.0, 1e-9)
@@ -362,8 +402,7 @@ class Attempt:
         # A pending row may end the run at its round, and then no later row counts.
         if not self.metrics.snapshots.pending and (training := self.training.take_rows(k)):
             self._write([], training)
-        if self.ranks.rank == 0:
-            self.watch.progress(k, self.last_row)
+        self.watch.progress(k, self.last_row)
         return news
 
     def _flush(self, may_have_failed: bool = True) -> Ending | None:
@@ -387,6 +426,10 @@ class Attempt:
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
         for index, row in enumerate(valid):
             ending = self.judge.examine(index, row)
+            if self.ledger.new_best is not None:
+                for sink in self.sinks:
+                    sink.best(self.ledger.new_best)
+                self.ledger.new_best = None
             if ending is None:
                 continue
             written = self._of_trace(valid[:index])
@@ -409,23 +452,24 @@ class Attempt:
         snapshots = self.metrics.snapshots
         pending = [snapshot.round for snapshot in snapshots.pending]
         needless = self.judge.checks.sift(pending, snapshots.pending_models())
-        snapshots.drop({k for k in needless if not self.output.records(k)})
+        snapshots.drop({k for k in needless if not self.ledger.records(k)})
 
     def _of_trace(self, rows: list[Row]) -> list[Row]:
         """Leave out the checks."""
-        return [row for row in rows if self.output.records(int(row["round"]))]
+        return [row for row in rows if self.ledger.records(int(row["round"]))]
 
     def _end_at_row(self, ending: Ending, index: int, rest: list[Row], is_sound: bool) -> None:
         """Take the models behind row `index` as the final ones. `rest` has that row and the later ones. COLLECTIVE."""
         self._final_index = index
         self.x = self.metrics.snapshots.final_models(index)
         # A run with a lower target or more patience can continue from here. After a failure, it would fail here too.
-        if ending.cause is None and is_sound and not any(self.metrics.beyond) and all(map(finite, rest)):
+        may_go_on = ending.cause is None and is_sound and not any(self.metrics.beyond) and all(map(finite, rest))
+        if may_go_on and self._is_last_state_wanted(ending):
             if self.k > ending.round:
                 self._later_rows = rest
             else:
                 self._save(keep=1)
-        self.output.statistics = self.metrics.statistics.snapshot(index)
+        self.ledger.statistics = self.metrics.statistics.snapshot(index)
 
     def save_later_state(self) -> None:
         """Write the checkpoint of a state beyond the ending, once that is stored: no resume could go back. COLLECTIVE."""
@@ -441,28 +485,28 @@ class Attempt:
             return None
         return Ending(Reason.NON_FINITE, *error, Cause.DIVERGENCE)
 
-    def _write(self, new: list[Row], training: list[Row]) -> None:
-        if new:
-            self.first_row, self.last_row = self.first_row or new[0], new[-1]
-        start = self.output.start
-        for row in self.output.rows(new, training):
-            is_repeated = start and row["round"] == start.round and not start.has_just_changed
-            if not is_repeated:
-                self.user_log(row)
-        if self.output.recorder:
-            if hasattr(self.watch, "training"):
-                for row in training:
-                    self.watch.training(row)
-            if new and hasattr(self.watch, "forecast"):
-                self.watch.forecast(new[-1]["round"] + self.judge.forecast(new[-1]))
-            for row in new:
-                self.watch.progress(self.k, row)
+    def _write(self, rows: list[Row], training: list[Row]) -> None:
+        if rows:
+            self.first_row, self.last_row = self.first_row or rows[0], rows[-1]
+        if self.ranks.rank > 0:
+            return
+        new = self.ledger.trace.add(rows)
+        for sink in self.sinks:
+            sink.rows(new, training)
+        if hasattr(self.watch, "training"):
+            for row in training:
+                self.watch.training(row)
+        if rows and hasattr(self.watch, "forecast"):
+            self.watch.forecast(rows[-1]["round"] + self.judge.forecast(rows[-1]))
+        for row in rows:
+            self.watch.progress(self.k, row)
+
+    def _is_last_state_wanted(self, ending: Ending) -> bool:
+        return any(sink.wants_last_state(ending, self.seconds) for sink in self.sinks)
 
     def _save(self, keep: int, later: list[Row] | None = None) -> None:
         """Write a checkpoint; `later` has the rows from the ending up to this state. COLLECTIVE."""
-        if not scratch.may_use_files():  # The table of a gradient estimator can reveal the samples.
-            return
-        facts = {"seconds": self.seconds, "rows": later or [], "scale": self.course.scale}
+        facts: dict[str, Any] = {"seconds": self.seconds, "rows": later or [], "scale": self.course.scale}
         facts["errors"] = self.course.errors.stored()
         facts["misses"] = self.course.misses.stored()
         facts |= self.judge.checks.stored()
@@ -471,7 +515,9 @@ class Attempt:
             facts["send_times"] = self.clock.timeline.sent.tolist()
             facts["earlier_times"] = self.clock.timeline.earlier.tolist()
         with self._counting("storage"):
-            self.output.save(self.k, self.state, keep, training=self.training.unwritten(), **facts)
+            facts["training"] = self.training.unwritten()
+            for sink in self.sinks:
+                sink.checkpoint(self.k, self.state, keep, facts)
 
     def _conclude(self) -> Ending:
         """The ending after the last round. COLLECTIVE."""
@@ -480,14 +526,15 @@ class Attempt:
         ending = self.judge.after_last_round(self._end())
         if ending.reason is not Reason.FINISHED:
             return ending
-        self._save(keep=1)  # a run with more rounds can continue from it
+        if self._is_last_state_wanted(ending):
+            self._save(keep=1)
         self.x = self.state.x
         if self.metrics.shared.last_cycle is not None:
             self.x = self.metrics.snapshots.final_models(-1)
         elif self.metrics.shared.travel is Travel.COMMON:
             self.x = self.state.common
             restore_masked(self.x, masked_entries(self.setup.problem, self.state.x))
-        self.output.statistics = self.metrics.statistics.snapshot(-1)
+        self.ledger.statistics = self.metrics.statistics.snapshot(-1)
         return ending
 
     def _interrupted(self, number: int) -> Ending:
@@ -495,7 +542,7 @@ class Attempt:
 
     def remains(self) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""
-        setup, hood, start = self.setup, self.hood, self.output.start
+        setup, hood, start = self.setup, self.hood, self.ledger.start
         models = setup.start
         statistics = setup.oracle.statistics
         if self.state is not None:
@@ -525,9 +572,9 @@ class Attempt:
             edges=setup.graph.n_arcs // 2,
             progress=progress,
             traffic=traffic,
-            overhead_bytes=dict(self.output.overhead.sent),
+            overhead_bytes=dict(self.ledger.overhead.sent),
             scale=self.course.scale,
             lost=start.lost if start else [],
             statistics=statistics,
-            changes=self.output.changes,
+            changes=self.ledger.past.changes,
         )

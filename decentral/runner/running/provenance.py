@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+from functools import cache
 from pathlib import Path
 
 import numpy as np
@@ -25,11 +26,27 @@ from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.preparation import inputs, objective
 from decentral.runner.running import recipe
+from decentral.runner.running.ledger import Ledger
 from decentral.storage import formats
 from decentral.storage.folder import now
 from decentral.storage.recorder import bibtex, references
 from decentral.storage.run_record import Cost, DataFacts, GraphFacts, Holding, ProblemFacts, RunRecord
 from decentral.timing.timeline import Pace
+
+
+def first_record(ledger: Ledger, hosts: list[str]) -> RunRecord:
+    """Return `provenance`, and what is known of the attempt before its first round."""
+    e, setup = ledger.experiment, ledger.setup
+    record = provenance(e, setup, ledger.ranks, hosts)
+    record.lost = ledger.start.lost if ledger.start else []
+    record.attempts = ledger.attempts
+    record.retransmits = bool(e.network.retransmits(setup.method))
+    record.cost.per_agent = bool(e.time.is_per_agent)
+    if e.time.has_links:
+        record.cost.network = e.time.network_text(setup.graph.name)
+    record.maximize = list(ledger.metrics.maximized)
+    record.changes = ledger.past.changes
+    return record
 
 
 def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> RunRecord:
@@ -181,6 +198,7 @@ def command() -> str:
     return shlex.join(["decentral", *sys.argv[1:]] if ours else sys.argv)
 
 
+@cache
 def commit() -> str | None:
     """The git commit of the installation: as a build or `git archive` recorded it, else that of the clone that it lies in.
 

@@ -20,6 +20,8 @@ from typing import Any
 from decentral import logs
 from decentral.experiment import Experiment
 from decentral.registry import own_function
+from decentral.runner.running.sink import Sink
+from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
 
 log = logs.Logger(__name__)
@@ -77,7 +79,7 @@ class Tracker:
         self._context.close()
 
 
-class UserLog:
+class UserLog(Sink):
     """The function that `record.log` names, if any, during one run. Its failure does not end the run."""
 
     def __init__(self, experiment: Experiment):
@@ -91,6 +93,7 @@ class UserLog:
         self._is_thread_bound = False  # whether the function works only in the thread of the run
         self._failure = ""
         self._has_warned = False
+        self._known_round = -1
 
     def load(self) -> None:
         """Import the function, unless that is done. Raises ConfigError."""
@@ -100,9 +103,18 @@ class UserLog:
             self._tracker = Tracker(own_function(e.record.log, self._what), run)
             threading.Thread(target=self._serve, name="record.log", daemon=True).start()
 
-    def __call__(self, row: Row) -> None:
+    def continue_from(self, start: Checkpoint | None) -> None:
+        """Leave out the row of a checkpoint, which an earlier attempt has passed on unless the run has changed."""
+        self._known_round = start.round if start and not start.has_just_changed else -1
+
+    def rows(self, rows: list[Row], training: list[Row]) -> None:
         if self._tracker is None:
             return
+        for row in sorted([*training, *rows], key=lambda row: row["round"]):
+            if row["round"] != self._known_round:
+                self._pass_on(row)
+
+    def _pass_on(self, row: Row) -> None:
         self._share_mlflow()
         with self._changed:
             self._rows.append(dict(row))

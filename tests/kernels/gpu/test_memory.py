@@ -11,7 +11,7 @@ import decentral
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.kernels import columns
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.running.output import Output
+from decentral.runner.run_folder import RunFolder
 from decentral.storage import final, npz
 from tests.kernels.gpu import strict
 from tests.support.device import COMPRESSORS, advance, arrays, both, quadratic, start
@@ -56,8 +56,8 @@ def check_storage(ranks, folder, monkeypatch, final_models):
 
         monkeypatch.setattr(owner, name, watched)
 
-    watch(Output, "save")
-    watch(Output, "finish")
+    watch(RunFolder, "checkpoint")
+    watch(RunFolder, "end")
     watch(decentral.storage.checkpoint.Checkpoint, "restore")
     monkeypatch.setattr(npz, "PIECE", PIECE)
     monkeypatch.setattr(final, "SMALL", 0)
@@ -81,7 +81,7 @@ def test_files_are_written_and_read_in_pieces(tmp_path, monkeypatch, final_model
 
 @pytest.mark.mpi
 def test_so_are_the_parts_of_ranks(tmp_path, monkeypatch):
-    monkeypatch.setattr("decentral.runner.running.output.LARGE", 0)
+    monkeypatch.setattr("decentral.runner.run_folder.LARGE", 0)
     ranks = Ranks.start()
     check_storage(ranks, ranks.all_gather(str(tmp_path))[0], monkeypatch, "agents")
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from decentral.compressors.base import Compressor
-from decentral.runner.running.output import Output
+from decentral.runner.run_folder import RunFolder
 from decentral.storage.folder import write_text
 
 HOLD = Path("hold")
-save = Output.save
+save = RunFolder.checkpoint
 
 
 def slow_save(*arguments, **options):
@@ -19,7 +19,7 @@ def slow_save(*arguments, **options):
     return save(*arguments, **options)
 
 
-Output.save = slow_save
+RunFolder.checkpoint = slow_save
 
 
 @dataclass(frozen=True)

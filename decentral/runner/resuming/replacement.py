@@ -1,0 +1,101 @@
+"""A result of another version may be impossible to compute again, so it stays in place until its replacement is complete."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from decentral import logs
+from decentral._version import __version__
+from decentral.errors import ConfigError
+from decentral.experiment.schema import Experiment, with_essence
+from decentral.neighborhood.ranks import Ranks
+from decentral.runner.resuming.resume import changed_since, done, doubt_about, move_away, move_outdated, take
+from decentral.storage.folder import LOCK, Lock, now, sync
+from decentral.storage.formats import FORMATS
+from decentral.storage.recorder import Recorder
+from decentral.storage.records import DONE, read_run_record
+from decentral.storage.run_record import RunRecord
+
+log = logs.Logger(__name__)
+REPLACING = ".replacing"
+"""A run that replaces the result of another version has its folder here until it is complete."""
+
+
+def replacement(e: Experiment) -> Experiment:
+    """Return the experiment that runs in `replacement_folder`."""
+    return with_essence(replace(e, out=str(Path(e.out, REPLACING))), e.essence)
+
+
+def replacement_folder(e: Experiment) -> Path:
+    return Path(e.out, REPLACING, e.folder.name)
+
+
+def folder_in_use(e: Experiment) -> Path:
+    """Return the folder that tells how the run is going: that of a replacement, if one has begun."""
+    folder = replacement_folder(e)
+    return folder if (folder / "run.json").exists() else e.folder
+
+
+def complete_replacement(e: Experiment) -> None:
+    """Move the stored result into `OUTDATED`, and a replacement that has ended into its place. Raises ConfigError."""
+    new = replacement_folder(e)
+    if read_run_record(new).status not in DONE:  # This disk has had its turn before a kill.
+        return
+    try:
+        if (e.folder / "run.json").exists():
+            log.info(f"the earlier result is now in {move_away(e.folder)}")
+        elif e.folder.exists():  # A kill has come between the two moves, and only the lock is left.
+            (e.folder / LOCK).unlink(missing_ok=True)
+        new.rename(e.folder)
+    except OSError as error:
+        raise ConfigError(f"the new result is in {new}, and cannot be moved to {e.folder}: {error}") from None
+    with suppress(OSError):
+        sync(e.folder.parent)
+        new.parent.rmdir()
+
+
+def set_aside_if_outdated(e: Experiment, resume: bool) -> str:
+    """Prepare a study to repeat stored work, and return the reason, or "".
+
+    The work moves into `OUTDATED`, but a result of another version only gets the record of a replacement that has begun.
+    """
+    if read_run_record(replacement_folder(e)).refused:  # Nothing was computed, so --resume may keep the result.
+        shutil.rmtree(replacement_folder(e), ignore_errors=True)
+    record = read_run_record(e.folder)
+    why = ""
+    if record and not resume:
+        why = doubt_about(e, record)
+    if not why and done(e) and (what := changed_since(e, record, Ranks())):
+        why = f"{what} changed since the stored run"
+    if not why or read_run_record(replacement_folder(e)):
+        return why
+    lock = Lock(e.folder)
+    try:
+        take(lock)
+        if read_run_record(e.folder) != record:  # Another process was first.
+            return why
+        if record.other_version and record.status in DONE:
+            Recorder(replacement_folder(e)).note(e.toml(), _identity(e), RunRecord(status="interrupted"))
+        else:
+            move_outdated(e, lock, why)
+    finally:
+        lock.release()
+    return why
+
+
+def record_failure(e: Experiment, why: str, refused: bool = False) -> None:
+    """Record that a run of a study has failed outside its rounds, unless another process holds its lock."""
+    with suppress(ConfigError):
+        ending = RunRecord(status="failed", why=why, refused=refused, end=now())
+        Recorder(folder_in_use(e)).note(e.toml(), _identity(e), ending)
+
+
+def _identity(e: Experiment) -> RunRecord:
+    label = e.method()[0].label
+    return RunRecord(
+        format=FORMATS["run folder"], name=e.name, label=label, start=now(), versions={"decentral": __version__}
+    )
