@@ -22,7 +22,7 @@ from decentral.runner.resuming.changed_inputs import origin
 from decentral.runner.resuming.checkpoint_choice import Choice, Request, set_aside
 from decentral.runner.resuming.copies import Copies
 from decentral.runner.resuming.newest_copy import follow_newest
-from decentral.runner.resuming.replacement import complete_replacement, replacement, replacement_folder
+from decentral.runner.resuming.replacement import complete_replacement, folder_to_resume, replacement
 from decentral.runner.resuming.resume import OUTDATED, Outdated, move_outdated, stored_result, take
 from decentral.runner.running.ledger import Ledger
 from decentral.runner.running.provenance import first_record
@@ -133,8 +133,8 @@ class RunFolder(Sink):
         return self.experiment is not self._asked
 
     def _status_of_replacement(self) -> str:
-        folder = replacement_folder(self._asked)
-        if not read_run_record(folder):
+        folder = folder_to_resume(self._asked.folder)
+        if folder == self._asked.folder:
             return ""
         take(self._at_home.lock)
         return read_run_record(folder).status  # Another process may have completed it meanwhile.

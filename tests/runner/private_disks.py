@@ -157,6 +157,23 @@ def missing_parts():
     assert list(Path("c").glob("results/.outdated/*/1/final.npz"))
 
 
+def replacement():
+    def as_of_another_version():
+        for path in ROOT.glob("?/results/*/run.json"):
+            path.write_text(path.read_text().replace(decentral.__version__, "0.16.0"))
+
+    run()
+    once(as_of_another_version)
+    before = files()
+    assert run(watch=Watch(stop=3)).status == "interrupted"
+    assert before.items() <= files().items()
+    resume(first=4)
+    ranks.comm.Barrier()
+    for disk in "abc":
+        assert sorted(os.listdir(Path(disk, "results"))) == [".outdated", FOLDER.name]
+        assert read_run_record(Path(disk, "results/.outdated", FOLDER.name, "1")).version == "0.16.0"
+
+
 def full_disk():
     replace = os.replace
 

@@ -61,7 +61,17 @@ def task():
 
 
 @pytest.mark.parametrize(
-    "name", ["other_layouts", "missing_parts", "full_disk", "other_endings", "best_attempt", "kill_points", "histories"]
+    "name",
+    [
+        "other_layouts",
+        "missing_parts",
+        "replacement",
+        "full_disk",
+        "other_endings",
+        "best_attempt",
+        "kill_points",
+        "histories",
+    ],
 )
 def test_scenario(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

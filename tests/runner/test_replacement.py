@@ -11,6 +11,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
+from decentral.experiment.objective_migration import as_in_0_17, objective_in
 from decentral.runner import Silent
 from decentral.runner.running import attempt
 from tests.runner.kill_points import copies_before_each_change, without_repeats
@@ -93,6 +94,17 @@ def test_an_interrupted_replacement_is_resumed(monkeypatch):
     outcome = decentral.run("job.toml", resume=True)
     assert (outcome.folder, version_in(first.folder)) == (first.folder, decentral.__version__)
     np.testing.assert_array_equal(outcome.x, first.x)
+
+
+def test_a_resumed_replacement_keeps_its_own_objective(monkeypatch):
+    monkeypatch.setattr(attempt, "HEARTBEAT", 0.0)
+    Path("rows.csv").write_text("x,label\n" + "".join(f"{i % 7},{i % 3 % 2}\n" for i in range(40)))
+    method = {"name": "nids", "step_size": 0.01}
+    keys = {"problem": {"name": "logistic", "precondition": False}, "record": {"every": 1}}
+    e = decentral.configure(data={"path": "rows.csv"}, graph="ring:4", rounds=20, algorithm=method, **keys)
+    assert as_former(decentral.run(as_in_0_17(e)).folder) == e.folder
+    assert decentral.run(e, watch=Stopping()).status == "interrupted"
+    assert objective_in(decentral.run(e, resume=True).folder) == "auto"
 
 
 @pytest.mark.slow

@@ -17,6 +17,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
 from decentral.problems import AUTO
 from decentral.runner.resuming.changed_inputs import StoredRun
+from decentral.runner.resuming.replacement import folder_to_resume
 from decentral.storage.checkpoint import Checkpoint, checkpoints
 from decentral.storage.records import DONE, read_run_record
 
@@ -45,8 +46,8 @@ def _namesakes(e: Experiment) -> list[Path]:
 
 def _stored_objectives(e: Experiment) -> list[str]:
     """Return the objectives of the runs that `e` may continue."""
-    folders = [e.folder]
-    if not read_run_record(e.folder):
+    folders = [folder_to_resume(e.folder)]
+    if not read_run_record(folders[0]):
         folders = _namesakes(e)
     return [objective_migration.objective_in(folder) for folder in folders]
 

@@ -30,19 +30,26 @@ def replacement(e: Experiment) -> Experiment:
     return with_essence(replace(e, out=str(Path(e.out, REPLACING))), e.essence)
 
 
-def replacement_folder(e: Experiment) -> Path:
-    return Path(e.out, REPLACING, e.folder.name)
+def replacement_folder(folder: Path) -> Path:
+    return folder.parent / REPLACING / folder.name
 
 
 def folder_in_use(e: Experiment) -> Path:
-    """Return the folder that tells how the run is going: that of a replacement, if one has begun."""
-    folder = replacement_folder(e)
-    return folder if (folder / "run.json").exists() else e.folder
+    """Return the folder that tells how a run is going: that of a replacement, if there is one."""
+    new = replacement_folder(e.folder)
+    return new if (new / "run.json").exists() else e.folder
+
+
+def folder_to_resume(folder: Path) -> Path:
+    """Return the replacement of a run folder if it has begun, and otherwise that folder. One that was refused has not."""
+    new = replacement_folder(folder)
+    has_begun = (new / "run.json").exists() and not read_run_record(new).refused
+    return new if has_begun else folder
 
 
 def complete_replacement(e: Experiment) -> None:
     """Move the stored result into `OUTDATED`, and a replacement that has ended into its place. Raises ConfigError."""
-    new = replacement_folder(e)
+    new = replacement_folder(e.folder)
     if read_run_record(new).status not in DONE:  # This disk has had its turn before a kill.
         return
     try:
@@ -63,15 +70,16 @@ def set_aside_if_outdated(e: Experiment, resume: bool) -> str:
 
     The work moves into `OUTDATED`, but a result of another version only gets the record of a replacement that has begun.
     """
-    if read_run_record(replacement_folder(e)).refused:  # Nothing was computed, so --resume may keep the result.
-        shutil.rmtree(replacement_folder(e), ignore_errors=True)
+    new = replacement_folder(e.folder)
+    if read_run_record(new).refused:  # Nothing was computed, so --resume may keep the result.
+        shutil.rmtree(new, ignore_errors=True)
     record = read_run_record(e.folder)
     why = ""
     if record and not resume:
         why = doubt_about(e, record)
     if not why and done(e) and (what := changed_since(e, record, Ranks())):
         why = f"{what} changed since the stored run"
-    if not why or read_run_record(replacement_folder(e)):
+    if not why or read_run_record(new):
         return why
     lock = Lock(e.folder)
     try:
@@ -79,7 +87,7 @@ def set_aside_if_outdated(e: Experiment, resume: bool) -> str:
         if read_run_record(e.folder) != record:  # Another process was first.
             return why
         if record.other_version and record.status in DONE:
-            Recorder(replacement_folder(e)).note(e.toml(), _identity(e), RunRecord(status="interrupted"))
+            Recorder(new).note(e.toml(), _identity(e), RunRecord(status="interrupted"))
         else:
             move_outdated(e, lock, why)
     finally:
