@@ -266,9 +266,8 @@ def unwritable(folder: Path, error: Exception) -> ConfigError:
 
 def record_text(record: RunRecord) -> str:
     """Return the content of run.json, with one line per key."""
-    lines = (
-        f"  {json.dumps(k)}: {json.dumps(v, ensure_ascii=False, default=_plain)}" for k, v in record.content.items()
-    )
+    encode = json.JSONEncoder(ensure_ascii=False, default=_plain).encode
+    lines = (f"  {encode(key)}: {encode(value)}" for key, value in record.content.items())
     return "{\n" + ",\n".join(lines) + "\n}\n"
 
 

@@ -12,6 +12,8 @@ from decentral.autotune import draft
 from decentral.autotune.candidate import Candidate
 from decentral.errors import RunWarning
 from decentral.experiment import parse
+from decentral.neighborhood.ranks import Ranks
+from decentral.runner.driver import run_for_fit
 from decentral.runner.judging import health
 from decentral.runner.running.ledger import Trace
 from decentral.storage.run_record import Cause
@@ -226,6 +228,15 @@ def test_futile_restarts_end_the_run_with_its_best_attempt(monkeypatch):
         outcome = run(job(step_size="auto"))
         assert outcome.status == "finished" and "have not helped" in outcome.why
         assert_first_attempt_is_kept(outcome, attempts=3)
+
+
+def test_a_run_without_a_folder_also_ends_with_its_best_attempt(monkeypatch):
+    ladder(monkeypatch, *CYCLES)
+    monkeypatch.setattr("decentral.runner.judging.judge.Judge._is_slow", lambda judge, row: False)
+    e = job(step_size="auto", record={"final": "mean"})
+    result = run_for_fit(e, Ranks(), None)
+    assert not e.folder.exists() and len(result.attempts) == 3
+    np.testing.assert_array_equal(result.mean, run(e).x)
 
 
 @pytest.mark.parametrize("rounds", ["auto", 2000])
