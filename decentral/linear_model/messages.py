@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from decentral.errors import AutoRoundsError, DecentralError, EstimatorError, FolderError, Notice, Topic
+from decentral.errors import AutoRoundsError, DecentralError, EstimatorError, Notice, Topic
 
 IRRELEVANT = (Topic.SPEED, Topic.RESTART, Topic.FOLDER, Topic.LABEL_CODINGS, Topic.SAME_DATA, Topic.COEFFICIENT_ERROR)
 """These do not bear on the fitted model. `fit` itself agrees on the classes, looks for copies of a table, and checks its error."""
@@ -36,13 +35,5 @@ def as_estimator_error() -> Iterator[None]:
         raise
     except AutoRoundsError as error:
         raise EstimatorError(f'{error.reason}: choose a method that converges to the optimum, such as "lead"') from None
-    except FolderError:
-        raise EstimatorError(no_folder(tempfile.gettempdir())) from None
     except DecentralError as error:
         raise EstimatorError(str(error)) from None
-
-
-def no_folder(parent: str) -> str:
-    return (
-        f"a fit keeps its record in a temporary folder, and cannot write one in {parent}: set TMPDIR to another folder"
-    )

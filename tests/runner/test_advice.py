@@ -40,7 +40,7 @@ def folder(tmp_path, monkeypatch):
 def advised(e, outcome, final_losses):
     """Return the advice that a finished run would have got with these losses."""
     outcome.record["final_losses"] = final_losses
-    findings.enter(findings.Result(e, outcome.run_record, Ending(Reason.FINISHED, outcome.rounds), True))
+    findings.enter(findings.Result(e, outcome.run_record, Ending(Reason.FINISHED, outcome.rounds), True, outcome.trace))
     return advice.untried(e, outcome)
 
 
