@@ -12,6 +12,7 @@ from pathlib import Path
 from decentral.experiment import Experiment
 from decentral.experiment.objective_migration import as_in_0_16, as_in_0_17, objective_in
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT
+from decentral.runner.resuming.replacement import folder_to_resume
 from decentral.runner.resuming.resume import OUTDATED, doubt_about, move_to_outdated
 from decentral.storage.folder import Lock
 from decentral.storage.records import read_run_record, read_settings
@@ -19,14 +20,14 @@ from decentral.storage.records import read_run_record, read_settings
 
 def with_stored_defaults(runs: Sequence[Experiment], folder: Path) -> list[Experiment]:
     """Return the runs with the objectives of the release that began the stored runs in the folder."""
-    stored = {objective_in(path.parent) for path in folder.glob("*/run.json")}
+    stored = {objective_in(folder_to_resume(path.parent)) for path in folder.glob("*/run.json")}
     if stored == {BENCHMARK}:
         return [as_in_0_16(e) for e in runs]
     if BY_FORMAT not in stored:
         return list(runs)
     if stored <= {BENCHMARK, BY_FORMAT}:
         return [as_in_0_17(e) for e in runs]
-    return [as_in_0_17(e) if objective_in(e.folder) == BY_FORMAT else e for e in runs]
+    return [as_in_0_17(e) if objective_in(folder_to_resume(e.folder)) == BY_FORMAT else e for e in runs]
 
 
 def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
