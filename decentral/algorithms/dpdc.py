@@ -244,6 +244,9 @@ class DPDC3(DPDC):
     def tuned(self, facts: Facts) -> DPDC3:
         return replace(self._tuned_for_noise(facts, noise=1.0), reference_step=1.0)
 
+    def unused_keys(self) -> list[str]:
+        return ["reference_step"]
+
     def check(self, facts: Facts) -> list[str]:
         return check_product(self, facts) + warn_relative(self, facts.d)
 
