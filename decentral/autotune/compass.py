@@ -36,7 +36,7 @@ class Trial(NamedTuple, Generic[Cost]):
 
 
 class Scorer(Protocol[Cost]):
-    def __call__(self, values: Values, limit: Cost) -> Cost:
+    def __call__(self, values: Values, limit: Cost, /) -> Cost:
         """Return the cost of the values.
 
         The `limit` is the best cost so far. A scorer may end a trial that will not beat it, and then returns a cost that is
