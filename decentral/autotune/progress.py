@@ -19,9 +19,10 @@ class _Progress:
         self.began = self.reported = time.monotonic()
         self.keys: list[str] = []
         self.rounds = 0
+        self.has_advised = False
 
     def add_keys(self, keys: Iterable[str]) -> None:
-        self.keys += [key for key in keys if key not in self.keys]
+        self.keys = list(dict.fromkeys([*self.keys, *keys]))
 
     def count_round(self) -> None:
         self.rounds += 1
@@ -29,9 +30,10 @@ class _Progress:
         if now - self.reported < QUIET_SECONDS:
             return
         text = f"searching for step sizes: {self.rounds:,} rounds of trials in {now - self.began:.0f} s"
-        if self.reported == self.began:
+        if not self.has_advised:
             text += f". To skip the search, set {', '.join(f'algorithm.{key}' for key in self.keys)}"
         self.reported = now
+        self.has_advised = True
         log.log(logs.PROGRESS, text)
 
 

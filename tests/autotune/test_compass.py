@@ -127,14 +127,16 @@ NETWORK = {"graph": "ring:3", "problem": {"name": "torch", "model": "mlp"}, "dat
 def test_a_long_search_shows_its_progress_and_its_advice_skips_it(trials, monkeypatch, capsys, keys, compressor):
     if keys is NETWORK:
         pytest.importorskip("torch", reason="PyTorch is not installed")
-    monkeypatch.setattr(progress, "QUIET_SECONDS", 1e-3)
+    monkeypatch.setattr(progress, "QUIET_SECONDS", 0.0)
     algorithm = {"name": "lead", "compressor": compressor}
     first = decentral.run(keys | {"algorithm": algorithm}, try_remedies=False).record["attempts"][0]["parameters"]
     lines = [line for line in capsys.readouterr().err.splitlines() if "searching for step sizes" in line]
     assert len(lines) > 1 and ["skip" in line for line in lines] == [True] + [False] * (len(lines) - 1)
 
     trials.clear()
-    given = {key: first[key] for key in re.findall(r"algorithm\.(\w+)", lines[0])}
+    named = re.findall(r"algorithm\.(\w+)", lines[0])
+    given = {key: first[key] for key in named}
+    assert len(given) == len(named)
     decentral.setup(decentral.configure(**keys, algorithm=algorithm | given), optimum=False)
     assert not trials
 
@@ -142,7 +144,7 @@ def test_a_long_search_shows_its_progress_and_its_advice_skips_it(trials, monkey
 @pytest.mark.usefixtures("short_search")
 @pytest.mark.parametrize("reason", ["short", "watch", "handler"])
 def test_when_a_search_prints_nothing(trials, monkeypatch, capsys, reason):
-    monkeypatch.setattr(progress, "QUIET_SECONDS", math.inf if reason == "short" else 1e-3)
+    monkeypatch.setattr(progress, "QUIET_SECONDS", math.inf if reason == "short" else 0.0)
     if reason == "handler":
         monkeypatch.setattr(logging.getLogger("decentral"), "handlers", [logging.NullHandler()])
     decentral.run(QUADRATIC | {"algorithm": "lead"}, watch=Silent() if reason == "watch" else None)
