@@ -267,6 +267,7 @@ def rounds(
             follow_step(last_step, state, last_step.step_size / checkpoint.step_size, hood)
     last = setup.first + setup.rounds if count is None and setup.rounds is not None else count
     overlaps = not complete and hood.ranks > 1 and declared(method, "overlaps") is True
+    is_network = isinstance(setup.problem, NeuralProblem)
     while True:
         is_last = last is not None and k >= last
         if is_last:
@@ -282,7 +283,7 @@ def rounds(
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
-            masked = masked_entries(setup.problem, state.x)
+            masked = masked_entries(setup.problem, state.x) if is_network else []
             state = method.round(state, k - setup.first, hood, gradients)
             restore_masked(state.x, masked)
             hood.defers = False

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, ClassVar, Literal
 
 import numpy as np
 
 from decentral.compressors.base import TILE, one_of, stream_bytes, whole
-from decentral.compressors.grid import Grid, OnGrid, block_of, check_block, grid_of, variance
+from decentral.compressors.grid import Grid, OnGrid, block_of, check_block, variance
 from decentral.state import Array
 
 
@@ -44,11 +45,10 @@ class Quantize(OnGrid):
     @property
     def top(self) -> int:
         """2L, the largest code."""
-        return 1 << self.bits if self.symbols == "paper" else max(1, (1 << self.bits) - 2)
+        return _top(self.bits, self.symbols)
 
     def grid(self, d: int) -> Grid:
-        width = self.bits + (self.symbols == "paper")
-        return grid_of(self.top, width, self.norm == "2", self.rounding == "dithered", d, block_of(self.block, d))
+        return _grid(self.bits, self.symbols, self.norm, self.rounding, self.block, d)
 
     def cut_width(self, d: int) -> int:
         """Return the number of columns after which `payload_of_columns` can cut a row."""
@@ -68,7 +68,8 @@ class Quantize(OnGrid):
         return grid.width * d + 32 * grid.scales
 
     def omega(self, d: int) -> float | None:
-        return variance(self.top, min(d, block_of(self.block, d))) if self.rounding == "dithered" else None
+        grid = self.grid(d)
+        return variance(grid.top, grid.block) if grid.dithered else None
 
     def delta(self, d: int) -> float | None:
         n, squared = min(d, block_of(self.block, d)), self.top**2  # 4L²
@@ -79,3 +80,13 @@ class Quantize(OnGrid):
         if self.norm == "inf":
             return squared / (squared + n - 1)
         return 1 - n / squared if squared > n else None
+
+
+def _top(bits: int, symbols: str) -> int:
+    return 1 << bits if symbols == "paper" else max(1, (1 << bits) - 2)
+
+
+@lru_cache(maxsize=256)
+def _grid(bits: int, symbols: str, norm: str, rounding: str, block: int | None, d: int) -> Grid:
+    width = bits + (symbols == "paper")
+    return Grid(_top(bits, symbols), width, norm == "2", rounding == "dithered", d, block_of(block, d))

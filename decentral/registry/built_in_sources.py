@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from functools import cache
 from hashlib import sha256
@@ -18,24 +19,24 @@ IMPORT = re.compile(
 def digest(kind: type) -> str:
     """Return a digest of the files of a class's built-in bases, and of those that they import from the packages of components."""
     modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
-    files = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
-    files = [file for file in files if file.is_file()]
-    digests: dict[Path, str] = {}
+    paths = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
+    files = [str(path) for path in paths if path.is_file()]
+    digests: dict[str, str] = {}
     for file in files:  # The list grows.
         if file not in digests:
-            digests[file], imported = _read(file, file.stat().st_mtime)
+            digests[file], imported = _read(file, os.stat(file).st_mtime)
             files += imported
     return sha256("".join(digests.values()).encode()).hexdigest()
 
 
 @cache
-def _read(file: Path, modified: float) -> tuple[str, list[Path]]:
+def _read(file: str, modified: float) -> tuple[str, list[str]]:
     """Return the digest of a file, and the files that it imports. The registries, in `__init__.py`, are not among them."""
-    source = file.read_text(encoding="utf-8")
+    source = Path(file).read_text(encoding="utf-8")
     candidates = []
     for module, names in IMPORT.findall(source):
         path = ROOT.joinpath(*module.split("."))
         candidates += [path.with_suffix(".py"), *(path / f"{name}.py" for name in re.findall(r"\w+", names))]
     if modified > STARTED:
         source += "This process may run an earlier version of the file."
-    return sha256(source.encode()).hexdigest(), [path for path in candidates if path.is_file()]
+    return sha256(source.encode()).hexdigest(), [str(path) for path in candidates if path.is_file()]

@@ -114,10 +114,7 @@ class _Field:
             return view.corrections[self.name]
         value = view.content.get(self.key)
         if value is None:
-            default = copy.deepcopy(self.default)
-            if isinstance(default, JsonObject):
-                default._missing_from = (view, self.key)
-            return default
+            return self._new_default(view)
         if not self.fits(value):
             raise ConfigError(f'{view.if_damaged}"{self.key}" has a value of the wrong type, {reprlib.repr(value)}')
         if self.part is None:
@@ -125,6 +122,15 @@ class _Field:
         if isinstance(value, dict):
             return self.part.of(value, view.if_damaged)
         return [self.part.of(item, view.if_damaged) for item in value]
+
+    def _new_default(self, view: JsonObject) -> Any:
+        if isinstance(self.default, JsonObject):
+            part = self.default.of(copy.deepcopy(self.default.content))
+            part._missing_from = (view, self.key)
+            return part
+        if isinstance(self.default, (list, dict)):
+            return copy.deepcopy(self.default)
+        return self.default
 
     def __set__(self, view: JsonObject, value: Any) -> None:
         view._attach()
