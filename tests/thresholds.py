@@ -27,7 +27,7 @@ THRESHOLDS = [
     ("data.sparse", "MAX_DENSE_CELLS", 0),
     ("data.synthetic", "AT_ONCE", 50),
     ("data.text_columns", "CHUNK", 16),
-    ("estimators.steps", "ENTRIES_PER_CALL", 0),
+    ("estimators.compiled_steps", "ENTRIES_PER_CALL", 0),
     ("estimators.svrg", "MAX_WASTED_ENTRIES", 0),
     ("graph.effective", "DENSE", 500),  # not lowered, because the other path is a random estimate
     ("graph.graph", "DENSE", 3),

@@ -42,9 +42,9 @@ from decentral.autotune.searches import Searches
 from decentral.autotune.surrogate import Curvature
 from decentral.autotune.testbed import Subject
 from decentral.estimators import Oracle
+from decentral.estimators.compiled_steps import has_kernel
 from decentral.estimators.sampling import by_smoothness, knows_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
-from decentral.estimators.steps import has_kernel
 from decentral.estimators.svrg import rounds_per_pass
 from decentral.experiment import auto_rounds
 from decentral.problems.device_samples import needs_whole_batches

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.estimators.base import Estimator, Memory, draws_in_epochs
+from decentral.estimators.compiled_steps import CompiledSteps, has_kernel
 from decentral.estimators.scaled import ScaledOracle, unscaled
 from decentral.estimators.sgd import SGD
 from decentral.estimators.site_batches import of_agents, with_largest_batch
@@ -149,6 +152,13 @@ class Oracle:
             return Key(self.seed, Purpose.BATCH, k, self.agents, t)
         return Key(self.seed, Purpose.BATCH, k, self.agents, t, self.steps_per_round)
 
+    @cached_property
+    def compiled_steps(self) -> CompiledSteps | None:
+        """The kernel for `take_steps`, or None if this problem and estimator have none."""
+        if not has_kernel(self.problem, self.estimator):
+            return None
+        return CompiledSteps(self.problem, self.estimator, self.agents, self.seed)
+
     @property
     def teaching(self) -> Any:
         """The estimator for the public samples. Variance-reduced estimators are replaced by SGD with the same batch size."""
@@ -184,6 +194,8 @@ def adapt(oracle: Oracle, method: Any) -> None:
     """Tell an oracle how the method that is about to start uses its gradients."""
     if not isinstance(oracle, Oracle):  # such as that of a user-defined training loop
         return
+    with suppress(AttributeError):
+        del oracle.compiled_steps  # The oracle may have changed since the previous start.
     oracle.steps_per_round = getattr(method, "local_steps", 1)
     if isinstance(oracle.problem, NeuralProblem):
         oracle.problem.optimizer_rule = optimizer_rule_of(method, oracle.estimator)

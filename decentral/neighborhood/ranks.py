@@ -491,7 +491,10 @@ def kernel_threads(asked: int, ranks: Ranks) -> int:
         ConfigError: On all ranks, if the value is not a valid number of threads.
     """
     # A launcher may not pass the variable to all ranks.
-    number, share = (ranks.together(lambda: _number(asked)), _share(ranks.comm))
+    number = ranks.together(lambda: _number(asked))
+    if number and ranks.comm is None:
+        return number
+    share = _share(ranks.comm)
     if ranks.is_part and launcher.launched_here():  # The other ranks of the host cannot be asked for their cores.
         share = min(share, max(1, (os.cpu_count() or 1) // launcher.launched_here()))
     return number or min(share, AT_MOST)

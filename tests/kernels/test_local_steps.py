@@ -11,7 +11,7 @@ import decentral
 from decentral import estimators, kernels
 from decentral.data.sparse import canonical
 from decentral.errors import ConfigError
-from decentral.estimators import SAGA, Oracle, sampling, steps
+from decentral.estimators import SAGA, Oracle, compiled_steps, sampling, steps
 from decentral.problems.linear_models import LeastSquares, Logistic
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_models import KINDS
@@ -112,7 +112,7 @@ def test_the_methods_use_the_kernel(name, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(SAGA, "estimate", None)
         *_, (_, compiled) = decentral.rounds(setup, 3)
-    monkeypatch.setattr(steps, "has_kernel", lambda *_: False)
+    monkeypatch.setattr("decentral.estimators.oracle.has_kernel", lambda *_: False)
     *_, (_, looped) = decentral.rounds(setup, 3)
     np.testing.assert_allclose(compiled.x, looped.x, rtol=0, atol=1e-14)
 
@@ -122,11 +122,11 @@ def test_a_subclass_keeps_its_own_loss():
         def regularizer(self, x):
             return x - 1
 
-    assert not steps.has_kernel(problem_of(Shifted), SAGA())
+    assert not compiled_steps.has_kernel(problem_of(Shifted), SAGA())
 
 
 def test_a_signal_is_handled_within_a_long_round(monkeypatch):
-    monkeypatch.setattr(steps, "ENTRIES_PER_CALL", 1 << 20)
+    monkeypatch.setattr(compiled_steps, "ENTRIES_PER_CALL", 1 << 20)
     oracle = Oracle(problem_of(), SAGA(), np.arange(3))
     x = np.zeros((3, 45))
     correction = np.ones_like(x)

@@ -1,0 +1,85 @@
+"""The call of the kernel that makes the local steps of a linear model."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from decentral import kernels
+from decentral.estimators.base import Memory
+from decentral.estimators.saga import SAGA
+from decentral.estimators.sampling import by_smoothness, tickets_of
+from decentral.estimators.sgd import SGD
+from decentral.estimators.svrg import SVRG, LooplessSVRG
+from decentral.random import Key, Purpose
+from decentral.state import Agents, Array
+from decentral.transport.liveness import local_work
+
+ENTRIES_PER_CALL = 1 << 27
+"""An agent's steps are divided into calls of this much work, because Python handles signals only between calls."""
+SPARSE_ROW = 256
+"""The entries that a sparse sample counts for that. Their true mean would depend on the agents of the rank."""
+
+
+def has_kernel(problem: Any, estimator: Any) -> bool:
+    """Whether compiled code can make the steps of this estimator on this problem. All ranks get the same answer."""
+    if kernels.c is None or problem.device is not None or getattr(problem, "nonsmooth_term", None) is not None:
+        return False
+    if type(estimator) not in (SGD, SAGA, SVRG, LooplessSVRG) or not getattr(estimator, "replacement", True):
+        return False
+    return getattr(problem, "linear_samples", None) is not None
+
+
+class CompiledSteps:
+    """The steps of an estimator on a problem that `has_kernel`, with the arguments that are the same in all rounds.
+
+    Attributes:
+        batches: The samples of one step for each agent, shape (n,).
+        fewest_steps: The number of steps from which the kernel is faster than a loop over the oracle.
+    """
+
+    def __init__(self, problem: Any, estimator: Any, agents: Array, seed: int):
+        self._problem = problem
+        self._agents = agents
+        self._seed = seed
+        self._batch = estimator.batch
+        self._renews_table = isinstance(estimator, SAGA)
+        self._sampling: tuple[Array, ...] = ()
+        if by_smoothness(estimator):
+            tickets = tickets_of(problem)
+            self._sampling = (tickets.samples, tickets.ptr, tickets.weights)
+        is_sparse = problem.linear_samples.starts is not None
+        entries = problem.d
+        if is_sparse:
+            entries = SPARSE_ROW * problem.d // problem.linear_samples.features
+        self._steps_per_call = max(1, ENTRIES_PER_CALL // (estimator.batch * max(entries, SPARSE_ROW)))
+        self.batches = np.minimum(problem.sizes, estimator.batch)
+        # A single estimate on a uniform batch of dense rows is one compiled call already.
+        self.fewest_steps = 0 if is_sparse or self._sampling else 2
+
+    def take(
+        self,
+        memory: Memory | None,
+        x: Agents,
+        k: int,
+        steps: range,
+        step_sizes: Array,
+        correction: Agents | None,
+        weight: float,
+    ) -> None:
+        """Make these steps of round k. `step_sizes` has the shape (n,), and `take_steps` explains the other arguments."""
+        problem = self._problem
+        reduction: tuple[Any, ...] = (None, None, False)
+        if memory is not None and memory.table is not None:
+            reduction = (memory.table.reshape(-1), memory.mean, self._renews_table)
+        if correction is not None:
+            correction = np.ascontiguousarray(correction)
+        penalty = (problem.l2, problem.has_free_intercept, problem.l2_by_feature)
+        losses = (*problem.linear_samples, *penalty, problem.sample_weights)
+        move = (x, step_sizes, correction, weight)
+        with local_work:
+            for first in steps[:: self._steps_per_call]:
+                key = Key(self._seed, Purpose.BATCH, k, self._agents, first)
+                draws = (*key.constants, key.ids, self._batch, min(self._steps_per_call, steps.stop - first))
+                kernels.steps.local_steps(*losses, *draws, *move, *reduction, *self._sampling)
