@@ -7,6 +7,7 @@ whose folder is locked. Workers on other machines and in other jobs can therefor
 from __future__ import annotations
 
 import ctypes
+import gc
 import dataclasses
 import multiprocessing
 import os
@@ -243,6 +244,7 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
         ctypes.CDLL(None).prctl(1, signal.SIGTERM)  # PR_SET_PDEATHSIG: stop if the parent is killed
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    gc.freeze()  # A collection of the parent's objects would copy all their pages.
     os.environ["DECENTRAL_THREADS"] = "1"
     threadpool_limits(1)  # a notebook has loaded NumPy with a thread for each core
     for name in (*SIZE, *RANK):  # a run of a worker is a run in one process, whatever started the worker
