@@ -7,7 +7,7 @@ import json
 import math
 from collections.abc import Mapping
 from dataclasses import fields
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
@@ -508,12 +508,24 @@ class Experiment(Top, frozen=True, dict=True):
             del table["label"]
         if FACTORS in table and not self._is_parameter(FACTORS):
             del table[FACTORS]
-        estimator = table.pop("estimator", "full")
-        return algorithms.build(table), estimators.build(named(estimator, "algorithm.estimator"))
+        if any(":" in value for value in flat(table).values() if isinstance(value, str)):
+            return _build_method(table)  # It may name a user's class, whose file or instance can change.
+        return _build_built_in_method(json.dumps(table))
 
 
 TOP_KEYS = tuple(key for key in Experiment.__struct_fields__ if key != "objective")
 """The top-level keys of a file."""
+
+
+def _build_method(table: dict[str, Any]) -> tuple[Any, Any]:
+    estimator = table.pop("estimator", "full")
+    return algorithms.build(table), estimators.build(named(estimator, "algorithm.estimator"))
+
+
+@lru_cache(maxsize=64)
+def _build_built_in_method(table: str) -> tuple[Any, Any]:
+    """A run asks for its method a dozen times, and built-in components are immutable. `table` is JSON."""
+    return _build_method(json.loads(table))
 
 
 def with_essence(e: Experiment, essence: str) -> Experiment:

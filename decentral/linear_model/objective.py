@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 
 from decentral.data import agreement, lazy, scratch, sparse
 from decentral.data.dataset import with_ones
+from decentral.experiment import Experiment
 from decentral.experiment.from_python import configure
 from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
@@ -83,8 +86,9 @@ class QuickRows(preconditioning.Rows):
 
 def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks) -> AnyCoordinates:
     """Return the coordinates of a run on these rows. They depend on neither its graph nor its method. COLLECTIVE."""
-    data = keys["data"] | {"X": rows.X, "y": rows.y, "per_rank": True}
-    experiment = configure(data=data, problem=keys["problem"], graph="path:2", algorithm="nids")
+    data = keys["data"]
+    experiment = _any_experiment(keys["problem"]["name"], data["regression"], data["intercept"])
+    experiment = replace(experiment, problem=experiment.problem | keys["problem"])
     X = rows.X
     if data["intercept"] and sparse.is_sparse(X):
         X = sparse.with_ones(X)
@@ -93,6 +97,13 @@ def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks) -> AnyCoordinat
     own = QuickRows(X, rows.weights, data["fewest_rows"])
     with np.errstate(over="ignore", invalid="ignore"):
         return preconditioning.coordinates_of(experiment, {ranks.rank: own}, ranks)
+
+
+@cache
+def _any_experiment(problem: str, regression: bool, intercept: bool) -> Experiment:
+    """Return an experiment with this kind of model on arrays. Coordinates do not depend on its rows."""
+    data = {"X": np.zeros((1, 1)), "y": np.zeros(1), "per_rank": True, "regression": regression, "intercept": intercept}
+    return configure(data=data, problem=problem, graph="path:2", algorithm="nids")
 
 
 def _new_gradient(coordinates: AnyCoordinates, gradient: Array) -> Array:
