@@ -25,7 +25,7 @@ from __future__ import annotations
 import copy
 import math
 from dataclasses import dataclass, fields, make_dataclass
-from functools import cache
+from functools import cache, cached_property
 from typing import Any
 
 import numpy as np
@@ -59,6 +59,11 @@ class Block:
 
     end: Any
     change: Agents
+
+    @cached_property
+    def arrays(self) -> list[Array]:
+        """The arrays of `end`. Once the rounds have begun, they are only written in place."""
+        return [array for _, _, array in rows(self.end)]
 
 
 @dataclass
@@ -160,7 +165,7 @@ def _extrapolate(state: Any, history: History) -> None:
 
 def _withdraw(state: Any, history: History) -> None:
     """Return to the state before the last extrapolation, and forget all blocks."""
-    for array, old in _arrays_beside(state, history.blocks[-2].end):
+    for array, old in _arrays_beside(state, history.blocks[-2]):
         array[...] = old
     for block in history.blocks:
         block.change[...] = 0
@@ -168,16 +173,16 @@ def _withdraw(state: Any, history: History) -> None:
     history.positions = _consecutive(len(state.x))
 
 
-def _arrays_beside(state: Any, end: Any) -> list[tuple[Array, Array]]:
+def _arrays_beside(state: Any, block: Block) -> list[tuple[Array, Array]]:
     """Pair each array of the method's state with the same one of an earlier state. The history comes last, and has no partner."""
-    return [(array, old) for (_, _, old), (_, _, array) in zip(rows(end), rows(state), strict=False)]
+    return [(array, old) for old, (_, _, array) in zip(block.arrays, rows(state), strict=False)]
 
 
 def _remember(state: Any, history: History) -> None:
     """Overwrite the oldest block, and make it the newest."""
     block = history.blocks.pop(0)
     history.blocks.append(block)
-    for array, old in _arrays_beside(state, block.end):
+    for array, old in _arrays_beside(state, block):
         old[...] = array
     np.subtract(state.x, history.start, out=block.change)
 
@@ -203,7 +208,7 @@ def weights_of(products: Array) -> Array:
         return weights
     used = np.flatnonzero(lengths)
     lengths = lengths[used]
-    cosines = products[np.ix_(used, used)] / lengths / lengths[:, None]
+    cosines = products[used][:, used] / lengths / lengths[:, None]
     inverse_lengths = lengths[-1] / lengths
     weights[used] = _solve(cosines + RIDGE * np.eye(len(used)), inverse_lengths) * inverse_lengths
     return weights / math.fsum(weights)
@@ -214,17 +219,16 @@ def _solve(matrix: Array, right: Array) -> Array:
     system = np.column_stack([matrix, right])
     for i in range(len(system)):
         pivot_row = system[i] / system[i, i]
-        system -= np.outer(system[:, i], pivot_row)
+        system -= system[:, i, None] * pivot_row
         system[i] = pivot_row
     return system[:, -1]
 
 
 def _combine(state: Any, blocks: list[Block], weights: Array) -> None:
     """Compute (2) from the differences to the newest state, which are small. Two fields may be one array."""
-    ends = [[array for _, _, array in rows(block.end)] for block in blocks]
-    for place, (array, newest) in enumerate(_arrays_beside(state, blocks[-1].end)):
+    terms = [(weight, block.arrays) for weight, block in zip(weights[:-1].tolist(), blocks, strict=False) if weight]
+    for place, (array, newest) in enumerate(_arrays_beside(state, blocks[-1])):
         step = np.zeros_like(newest)
-        for weight, end in zip(weights[:-1].tolist(), ends, strict=False):
-            if weight:
-                step += weight * (end[place] - newest)
+        for weight, arrays in terms:
+            step += weight * (arrays[place] - newest)
         np.add(newest, step, out=array)
