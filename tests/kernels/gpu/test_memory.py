@@ -12,6 +12,7 @@ from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.kernels import columns
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.run_folder import RunFolder
+from decentral.runner.running import attempt
 from decentral.storage import final, npz
 from tests.kernels.gpu import strict
 from tests.support.device import COMPRESSORS, advance, arrays, both, quadratic, start
@@ -41,7 +42,7 @@ def check_storage(ranks, folder, monkeypatch, final_models):
         patch.setattr(npz, "streamed", lambda array, take: take(array))
         whole = decentral.run(configured(f"{folder}/whole", device="cuda", record=record), ranks=ranks)
 
-    copied = {"save": [], "finish": [], "restore": []}
+    copied = {"checkpoint": [], "add_models": [], "add_totals": [], "end": [], "restore": []}
 
     def watch(owner, name):
         function = getattr(owner, name)
@@ -57,6 +58,8 @@ def check_storage(ranks, folder, monkeypatch, final_models):
         monkeypatch.setattr(owner, name, watched)
 
     watch(RunFolder, "checkpoint")
+    watch(attempt, "add_models")
+    watch(attempt, "add_totals")
     watch(RunFolder, "end")
     watch(decentral.storage.checkpoint.Checkpoint, "restore")
     monkeypatch.setattr(npz, "PIECE", PIECE)
@@ -65,9 +68,12 @@ def check_storage(ranks, folder, monkeypatch, final_models):
     monkeypatch.setattr("decentral.neighborhood.neighborhood.PIECE", PIECE)
     decentral.run(configured(folder, device="cuda", record=record, rounds=2), ranks=ranks)
     resumed = decentral.run(configured(folder, device="cuda", record=record), ranks=ranks, resume=True)
-    assert max(copied["save"]) == max(copied["restore"]) == PIECE
+    assert max(copied["checkpoint"]) == max(copied["restore"]) == PIECE
     # The mean takes all four agents' rows, in seven ranges of up to 143 columns.
-    assert max(copied["finish"]) == {"agents": PIECE, "mean": 4 * 143}[final_models]
+    assert (
+        max(copied["add_models"] + copied["add_totals"] + copied["end"])
+        == {"agents": PIECE, "mean": 4 * 143}[final_models]
+    )
     if ranks.rank == 0:
         assert members(resumed.folder / "final.npz") == members(whole.folder / "final.npz")
         found, expected = ([members(path) for path in run.folder.glob("checkpoint/*")] for run in (resumed, whole))
