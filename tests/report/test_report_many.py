@@ -394,7 +394,8 @@ def test_studies_with_the_same_settings_are_both_drawn() -> None:
 @pytest.mark.core
 def test_the_expected_rate_falls_on_a_logarithmic_axis_too(study: list[Run]) -> None:
     """A line with only two points, the first at round 0, would be horizontal on such an axis."""
-    figure = convergence(groups(study), to={"grad_norm_sq": 1e-8})
+    with_forecast = [replace(run, record=run.record | {"expected_rounds": 200.0}) for run in study]
+    figure = convergence(groups(with_forecast), to={"grad_norm_sq": 1e-8})
     dashed = [
         line
         for line in figure.axes[0].lines
