@@ -18,7 +18,7 @@ from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
 from decentral.report.reading.budget import Budget
-from decentral.report.reading.runs import Run
+from decentral.report.tables.comparison import Comparison, compared, priced
 from decentral.report.tables.tidy import frame_of
 from decentral.storage.recorder import unwritable
 from decentral.study import grid, same_problem
@@ -87,10 +87,12 @@ def run_study(
         plan = tune(plan, Search(trials, goal, prices=(network, t_g), resume=resume), workers, Printer(quiet))
     if resume:
         plan = grid.with_stored_defaults(plan)
-    exit_status, stored = _execute(plan, plan.runs, count_workers(workers), quiet, resume)
+    exit_status, comparison = _execute(plan, plan.runs, count_workers(workers), quiet, resume)
     if exit_status > 128:
         raise KeyboardInterrupt
-    frame = frame_of(stored, at=at, network=network, t_g=t_g)
+    if comparison is None or (at, network, t_g) != (None, None, None):
+        comparison = compared(priced(plan.folder, network, t_g), at=at)
+    frame = frame_of(comparison, network)
     frame.attrs["folder"] = str(plan.folder)
     return frame
 
@@ -179,8 +181,8 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
 
 def _execute(
     plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool, resume: bool
-) -> tuple[int, Sequence[Run]]:
-    """Do what `execute` does. On rank 0, also return the stored runs of the study."""
+) -> tuple[int, Comparison | None]:
+    """Do what `execute` does. On rank 0, also return the comparison of the stored runs."""
     rank, size = launched_rank(), max(1, launched())
     experiments = [run.experiment for run in plan.runs]
     same_problem.check_functions(experiments)
@@ -203,8 +205,7 @@ def _execute(
             raise unwritable(plan.folder, error) from None
         status.report(status.Status(status.Event.ENDED, str(plan.folder)))
         tables.print_study(plan, ended, len(runs), comparison, stale)
-    stored = comparison.runs if comparison else []
     if signal:
-        return 128 + signal, stored
+        return 128 + signal, comparison
     has_failed = rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs))
-    return int(has_failed), stored
+    return int(has_failed), comparison

@@ -131,7 +131,9 @@ class Oracle:
             if self.part is not None:
                 self._on_participants(memory, lambda part, own: part.begin(own, x[who], k))
             return
-        self.evaluations += self.estimator.begin(self.problem, memory, x, Key(self.seed, Purpose.BATCH, k, self.agents))
+        evaluations = self.estimator.begin(self.problem, memory, x, Key(self.seed, Purpose.BATCH, k, self.agents))
+        if isinstance(evaluations, np.ndarray) or evaluations:
+            self.evaluations += evaluations
 
     def __call__(self, memory: Memory | None, x: Agents, k: int, t: int = 0) -> Agents:
         """Return a new array of gradient estimates at x for local step t of round k, with a row for each agent that takes part."""

@@ -368,7 +368,7 @@ class Experiment(Top, frozen=True, dict=True):
     def _is_parameter(self, key: str) -> bool:
         return any(one.init and one.name == key for one in fields(algorithms.load(self.algorithm["name"])))
 
-    @property
+    @cached_property
     def folder(self) -> Path:
         """The path of the run folder, which is `<out>/<name>-<digest>`."""
         return Path(self.out) / f"{self.name}-{self.digest}"

@@ -7,8 +7,8 @@ whose folder is locked. Workers on other machines and in other jobs can therefor
 from __future__ import annotations
 
 import ctypes
-import gc
 import dataclasses
+import gc
 import multiprocessing
 import os
 import shutil
@@ -162,6 +162,8 @@ def over(e: Experiment, begun: str) -> str:
     has damaged files.
     """
     folder = folder_in_use(e)
+    if not os.path.exists(folder):  # The parent keeps asking about all runs that have not begun.
+        return ""
     record = read_run_record(folder)
     ended_since = (record.end or "") >= begun
     if record.status == "failed" and ended_since:

@@ -220,22 +220,13 @@ def results(
         >>> frame[["method", "reached"]].values.tolist()
         [['NIDS', True]]
     """
-    return frame_of(read_runs(*places), to, at, metrics, network, t_g)
+    return frame_of(compared(priced(read_runs(*places), network, t_g), to, at, metrics), network)
 
 
-def frame_of(
-    runs: Sequence[Run],
-    to: Mapping[str, float] | None = None,
-    at: str | None = None,
-    metrics: Sequence[str] = (),
-    network: str | None = None,
-    t_g: float | None = None,
-) -> DataFrame:
-    """Return the frame of `results` for these runs, and warn of the numbers that may not be what they seem."""
+def frame_of(comparison: Comparison, network: str | None) -> DataFrame:
+    """Return the frame of `results` for a comparison, and warn of the numbers that may not be what they seem."""
     pandas = need("pandas", "decentral.results", instead="read study.csv")
-    runs = priced(runs, network, t_g)
-    comparison = compared(runs, to, at, metrics)
-    for doubt in [*other_versions(runs), *(note.text for note in comparison.notes_of(Kind.DOUBT))]:
+    for doubt in [*other_versions(comparison.runs), *(note.text for note in comparison.notes_of(Kind.DOUBT))]:
         warnings.warn(doubt, RunWarning, stacklevel=3)
     frame = pandas.DataFrame(by_run(comparison))
     frame.attrs["notes"] = [note.line for note in comparison.notes]
