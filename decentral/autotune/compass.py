@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 Values = Mapping[str, float]
@@ -54,10 +55,11 @@ def propose(
     if not history:
         return start
     winners = _winners(history)
-    best = winners[-1].values
-    before = winners[-2].values if len(winners) > 1 else None
-    for move in _moves_in_turn(directions, before, best, admit):
-        values = _moved(best, move, admit)
+    stage, index = 0, 0
+    for before, after in pairwise(winners):
+        stage, index = _position(directions, stage, before.values, after.values, admit)
+    for move in _moves_in_turn(directions, stage, index):
+        values = _moved(winners[-1].values, move, admit)
         if values is not None and not any(_is_same(values, trial.values) for trial in history):
             return values
     return None
@@ -98,29 +100,24 @@ def _winners(history: Sequence[Trial[Cost]]) -> list[Trial[Cost]]:
     return winners
 
 
-def _moves_in_turn(directions: Directions, before: Values | None, best: Values, admit: Admit | None) -> Iterator[Move]:
-    """Yield the move that led from `before` to `best`, the others of its stage, and then the later stages.
-
-    If no move led there, the first stage begins.
-    """
-    first_stage, first_move = 0, 0
-    if before is not None:
-        first_stage, first_move = _position(directions, before, best, admit)
-    for index, stage in enumerate(directions):
-        if index == first_stage:
-            yield from stage[first_move:]
-            yield from stage[:first_move]
-        elif index > first_stage:
-            yield from stage
-
-
-def _position(directions: Directions, before: Values, best: Values, admit: Admit | None) -> tuple[int, int]:
-    for stage_index, stage in enumerate(directions):
-        for move_index, move in enumerate(stage):
+def _position(
+    directions: Directions, first_stage: int, before: Values, after: Values, admit: Admit | None
+) -> tuple[int, int]:
+    """Return the stage and the index of the move between two values. If there is none, the first stage begins again."""
+    for stage in range(first_stage, len(directions)):
+        for index, move in enumerate(directions[stage]):
             values = _moved(before, move, admit)
-            if values is not None and _is_same(values, best):
-                return stage_index, move_index
+            if values is not None and _is_same(values, after):
+                return stage, index
     return 0, 0
+
+
+def _moves_in_turn(directions: Directions, stage: int, index: int) -> Iterator[Move]:
+    """Yield this move, the others of its stage, and then the later stages."""
+    for moves in directions[stage:]:
+        yield from moves[index:]
+        yield from moves[:index]
+        index = 0
 
 
 def _moved(values: Values, move: Move, admit: Admit | None) -> Values | None:

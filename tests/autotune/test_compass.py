@@ -48,6 +48,14 @@ def test_a_move_that_wins_is_repeated_first():
     assert propose(START, DIRECTIONS, history) == {"a": 1.0, "b": 0.25}
 
 
+def test_a_move_that_two_stages_share_does_not_lead_back_to_the_first():
+    directions = [[{"a": 4.0}, {"b": 3.0}], [{"a": 2.0}, {"b": 3.0}]]
+    points = [(1, 1), (4, 1), (1, 3), (2, 1), (4, 1), (2, 3), (2, 9)]
+    costs = [5, 9, 9, 4, 9, 3, 9]
+    history = [Trial({"a": a, "b": b}, cost) for (a, b), cost in zip(points, costs, strict=True)]
+    assert propose(START, directions, history) == {"a": 4, "b": 3}
+
+
 def test_only_admitted_values_are_proposed():
     def whole(values):
         return None if values["a"] > 5 else {key: max(1, round(value)) for key, value in values.items()}
