@@ -181,12 +181,11 @@ def _planned(tables: dict[str, Any], overrides: Sequence[Override], path: Path) 
     combinations = _combinations(study, first)
     _check_samples(study.samples_per_round, [taken for _, taken in combinations])
     shared = _shared_tables(base, [*file_overrides, *overrides])
-    if "sweep" not in shared and (swept := sweeps.swept_keys(taken for _, taken in combinations)):
-        overrides = [*overrides, ("sweep", swept)]
+    swept = sweeps.swept_keys(taken for _, taken in combinations)
     changes = [*file_overrides, *overrides, ("seed", seeds[0])]
     examples = []
     for written, taken in combinations:
-        example = _run_of(study, base, changes, taken, first)
+        example = _run_of(study, base, [*changes, *sweeps.override(swept, shared, taken)], taken, first)
         examples.append((example, list(dropped_keys(shared, written, taken, example.experiment))))
     dropped: dict[Dropped, list[str]] = {}
     for seed, (example, lacking) in itertools.product(seeds, examples):

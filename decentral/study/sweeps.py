@@ -35,15 +35,23 @@ def swept_keys(combinations: Iterable[Mapping[str, Any]]) -> list[str]:
     return sorted(key.removeprefix("algorithm.") for key in swept)
 
 
+def override(swept: list[str], shared: Mapping[str, Any], combination: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    """Return the key `sweep` for a run that sets one of the swept keys. Another, such as a baseline, is an ordinary run."""
+    given = flat(as_plain_data(shared)).keys() | flat(as_plain_data(combination)).keys()
+    if "sweep" in given or not any(f"algorithm.{key}" in given for key in swept):
+        return []
+    return [("sweep", swept)]
+
+
 def _is_step_size(key: str) -> bool:
     return key.startswith("algorithm.") and is_sweepable(key.removeprefix("algorithm."))
 
 
 def as_stored(runs: Sequence[Experiment]) -> list[Experiment]:
     """Return the runs without `sweep` if the study began without it, as all did up to release 0.17.0."""
-    if not any(e.sweep for e in runs) or any(e.folder.exists() for e in runs):
+    swept = [e for e in runs if e.sweep]
+    if any(e.folder.exists() for e in swept):
         return list(runs)
-    former = [replace(e, sweep=[]) for e in runs]
-    if any(e.folder.exists() for e in former):
-        return former
+    if any(replace(e, sweep=[]).folder.exists() for e in swept):
+        return [replace(e, sweep=[]) for e in runs]
     return list(runs)

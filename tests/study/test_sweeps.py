@@ -116,3 +116,14 @@ def test_a_study_that_began_without_the_key_resumes_in_its_folders(tmp_path, no_
     decentral.run(former.runs[0].experiment)
     assert planned(tmp_path, study).folders != former.folders
     assert grid.with_stored_defaults(planned(tmp_path, study)).folders == former.folders
+
+
+def test_a_case_that_sets_no_varied_step_size_is_an_ordinary_run(tmp_path, no_search):
+    cases = [{"algorithm": table} for table in ({"name": "cold"}, {"name": "lead"}, {"name": "lead", "dual_step": 4.0})]
+    study = planned(tmp_path, {"cases": cases})
+    sweeps = {(run.experiment.algorithm["name"], *run.experiment.sweep) for run in study.runs}
+    assert sweeps == {("cold",), ("lead",), ("lead", "dual_step")}
+
+    former = planned(tmp_path, {"cases": cases}, sweep=[])
+    records_of(former)
+    assert grid.with_stored_defaults(study).folders == former.folders
