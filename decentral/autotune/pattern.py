@@ -223,7 +223,7 @@ def _with_longer_trials(scorer: ShortTrials, first: Best | None) -> Best | None:
     if first is None:
         horizon = min(c.LONG_HORIZON, trials.affordable // 4)
         return replace(scorer, horizon=horizon).improve(space.steps_back(space.origin), _all_directions(space))
-    candidates = 6 + 3 * len(space.fields)
+    candidates = 12 if space.fields else 6
     if first.rounds > c.RELIABLE_FORECAST * scorer.horizon:
         candidates = 7
     longest = c.LONG_HORIZON
