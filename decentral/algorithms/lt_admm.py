@@ -129,7 +129,8 @@ def local_training(
 def edge_correction(penalty: float, x: Agents, z: Arcs, hood: Neighborhood) -> Agents:
     """(1): c_i = ρ d_i x_i − Σ_j z_ij, without a temporary."""
     total = hood.total(z)
-    return blend(-1.0, total, 0.0, total, penalty * hood.degree, x, out=total)
+    factors = hood.degree if penalty == 1 else penalty * hood.degree
+    return blend(-1.0, total, 0.0, total, factors, x, out=total)
 
 
 def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> None:

@@ -167,9 +167,10 @@ class FormA(EdgeForm):
     @property
     def edge_reference_step(self) -> float:
         """The step size η_s. Without compression, it changes only the rounding."""
-        if self.method.edge_reference == "full" and self.method.compressor != PLAIN:
+        method = self.method
+        if method.reference_step != 1 and method.edge_reference == "full" and method.compressor != PLAIN:
             return 1.0
-        return self.method.reference_step
+        return method.reference_step
 
 
 @dataclass(frozen=True)

@@ -34,7 +34,9 @@ class RowRounds:
         return rounds
 
     def __contains__(self, k: int) -> bool:
-        return self.after(k - 1) == k
+        if self.thins_out:
+            return self.after(k - 1) == k
+        return k % self.every == 0
 
     def after(self, k: int) -> int:
         if self.thins_out:

@@ -100,6 +100,11 @@ class Grid:
         return 4 * self.scales + tiles * stream_bytes(TILE, self.width) + stream_bytes(rest, self.width)
 
     @cached_property
+    def variance(self) -> float | None:
+        """The variance constant ω, or None if the rounding is biased."""
+        return variance(self.top, self.block) if self.dithered else None
+
+    @cached_property
     def typical_error(self) -> float:
         """E‖C(v) − v‖²/‖v‖² for entries from a Laplace distribution, to three digits.
 
@@ -122,15 +127,19 @@ class Grid:
     def encode(self, v: Array, key: Key, minus: Array | None) -> Array:
         """Return the payload of the rows `v`, or of `v - minus`."""
         backend, empty = kernels.of(v)
-        if backend is not None:
-            payload: Array = empty((len(v), self.nbytes), np.uint8)
-            minus = None if minus is None else contiguous(minus)
-            rows = contiguous(v)
-            grid = self.top, self.width, self.block, self.two_norm, self.dithered, self.reach
-            if (bad := backend.quantize_encode(*key.constants, key.ids, rows, minus, payload, *grid)) is not None:
-                raise NonFiniteError(bad)
-            return payload
-        return self.plain_encode(v, key, minus)
+        if backend is None:
+            return self.plain_encode(v, key, minus)
+        payload: Array = empty((len(v), self.nbytes), np.uint8)
+        if not (v.flags.c_contiguous and (minus is None or minus.flags.c_contiguous)):
+            v, minus = contiguous(v), None if minus is None else contiguous(minus)
+        seed, k, tag = key.constants
+        bad = backend.quantize_encode(
+            seed, k, tag, key.ids, v, minus, payload,
+            self.top, self.width, self.block, self.two_norm, self.dithered, self.reach,
+        )  # fmt: skip
+        if bad is not None:
+            raise NonFiniteError(bad)
+        return payload
 
     def plain_encode(self, v: Array, key: Key, minus: Array | None) -> Array:
         """Implement `encode` with array operations of NumPy or CuPy."""
@@ -165,18 +174,6 @@ class Grid:
         step = read_scales(payload, self.scales).astype(dtype) / half * real(gain)
         codes = np.minimum(unpack_tiles(payload[:, 4 * self.scales :], self.d, self.width), self.top)
         return (codes.astype(dtype) - half) * self._per_entry(step)
-
-    def advance(self, payload: Array, u: Array, step: float, gain: float = 1.0) -> Array | None:
-        """Run `Compressor.advance` with gain · q in one pass. Return None and do nothing if no kernel applies."""
-        expect(payload, self.nbytes)
-        backend, _ = kernels.of(u)
-        if backend is None or not u.flags.c_contiguous:
-            return None
-        estimate = None if step == 1 else np.empty_like(u)
-        rows = contiguous(payload)
-        if not backend.quantize_advance(rows, u, estimate, self.top, self.width, self.block, gain, step):
-            raise damaged("a scale is out of range")
-        return u if estimate is None else estimate
 
     def _magnitudes(self, v: Array) -> Array:
         """Return the scale of each block before it is rounded to float32, shape (rows, scales)."""
@@ -234,9 +231,17 @@ class OnGrid(Compressor):
         return self.grid(d).decode(payload, dtype, self.gain(d))
 
     def advance(self, payload: Array, u: Array, step: float) -> Array:
+        backend, _ = kernels.of(u)
+        if backend is None or not u.flags.c_contiguous:
+            return super().advance(payload, u, step)
         d = u.shape[1]
-        estimate = self.grid(d).advance(payload, u, step, self.gain(d))
-        return super().advance(payload, u, step) if estimate is None else estimate
+        grid = self.grid(d)
+        expect(payload, grid.nbytes)
+        estimate = None if step == 1 else np.empty_like(u)
+        rows = contiguous(payload)
+        if not backend.quantize_advance(rows, u, estimate, grid.top, grid.width, grid.block, self.gain(d), step):
+            raise damaged("a scale is out of range")
+        return u if estimate is None else estimate
 
     def mix(self, blocks: Blocks, d: int, dtype: Any, u: Array | None, step: float, sums: Sums) -> Array | None:
         grid = self.grid(d)

@@ -68,8 +68,7 @@ class Quantize(OnGrid):
         return grid.width * d + 32 * grid.scales
 
     def omega(self, d: int) -> float | None:
-        grid = self.grid(d)
-        return variance(grid.top, grid.block) if grid.dithered else None
+        return self.grid(d).variance
 
     def delta(self, d: int) -> float | None:
         n, squared = min(d, block_of(self.block, d)), self.top**2  # 4L²

@@ -18,6 +18,8 @@ from decentral.transport.liveness import local_work
 
 ENTRIES_PER_CALL = 1 << 27
 """An agent's steps are divided into calls of this much work, because Python handles signals only between calls."""
+BATCH = int(Purpose.BATCH)
+"""Arithmetic on an enumeration is slow."""
 SPARSE_ROW = 256
 """The entries that a sparse sample counts for that. Their true mean would depend on the agents of the rank."""
 
@@ -35,7 +37,6 @@ class CompiledSteps:
     """The steps of an estimator on a problem that `has_kernel`, with the arguments that are the same in all rounds.
 
     Attributes:
-        batches: The samples of one step for each agent, shape (n,).
         fewest_steps: The number of steps from which the kernel is faster than a loop over the oracle.
     """
 
@@ -54,7 +55,8 @@ class CompiledSteps:
         if is_sparse:
             entries = SPARSE_ROW * problem.d // problem.linear_samples.features
         self._steps_per_call = max(1, ENTRIES_PER_CALL // (estimator.batch * max(entries, SPARSE_ROW)))
-        self.batches = np.minimum(problem.sizes, estimator.batch)
+        self._batches = np.minimum(problem.sizes, estimator.batch)
+        self._samples: dict[int, Array] = {}  # by the number of steps
         # A single estimate on a uniform batch of dense rows is one compiled call already.
         self.fewest_steps = 0 if is_sparse or self._sampling else 2
 
@@ -67,19 +69,30 @@ class CompiledSteps:
         step_sizes: Array,
         correction: Agents | None,
         weight: float,
-    ) -> None:
-        """Make these steps of round k. `step_sizes` has the shape (n,), and `take_steps` explains the other arguments."""
+    ) -> Array:
+        """Make these steps of round k, and return the samples that each agent has drawn.
+
+        `step_sizes` has the shape (n,), and `take_steps` explains the other arguments.
+        """
         problem = self._problem
-        reduction: tuple[Any, ...] = (None, None, False)
+        table = mean = None
         if memory is not None and memory.table is not None:
-            reduction = (memory.table.reshape(-1), memory.mean, self._renews_table)
+            table, mean = memory.table.reshape(-1), memory.mean
+        renews = self._renews_table and table is not None
         if correction is not None:
             correction = np.ascontiguousarray(correction)
-        penalty = (problem.l2, problem.has_free_intercept, problem.l2_by_feature)
-        losses = (*problem.linear_samples, *penalty, problem.sample_weights)
-        move = (x, step_sizes, correction, weight)
         with local_work:
-            for first in steps[:: self._steps_per_call]:
-                key = Key(self._seed, Purpose.BATCH, k, self._agents, first)
-                draws = (*key.constants, key.ids, self._batch, min(self._steps_per_call, steps.stop - first))
-                kernels.steps.local_steps(*losses, *draws, *move, *reduction, *self._sampling)
+            for first in range(steps.start, steps.stop, self._steps_per_call):
+                seed, _, tag = Key(self._seed, BATCH, k, self._agents, first).constants
+                count = min(self._steps_per_call, steps.stop - first)
+                kernels.steps.local_steps(
+                    *problem.linear_samples,
+                    problem.l2, problem.has_free_intercept, problem.l2_by_feature, problem.sample_weights,
+                    seed, k, tag, self._agents, self._batch, count,
+                    x, step_sizes, correction, weight,
+                    table, mean, renews,
+                    *self._sampling,
+                )  # fmt: skip
+        if len(steps) not in self._samples:
+            self._samples = {len(steps): len(steps) * self._batches}
+        return self._samples[len(steps)]

@@ -11,7 +11,7 @@ import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.estimators.base import Estimator, Memory, draws_in_epochs
-from decentral.estimators.compiled_steps import CompiledSteps, has_kernel
+from decentral.estimators.compiled_steps import BATCH, CompiledSteps, has_kernel
 from decentral.estimators.scaled import ScaledOracle, unscaled
 from decentral.estimators.sgd import SGD
 from decentral.estimators.site_batches import of_agents, with_largest_batch
@@ -131,7 +131,7 @@ class Oracle:
             if self.part is not None:
                 self._on_participants(memory, lambda part, own: part.begin(own, x[who], k))
             return
-        evaluations = self.estimator.begin(self.problem, memory, x, Key(self.seed, Purpose.BATCH, k, self.agents))
+        evaluations = self.estimator.begin(self.problem, memory, x, Key(self.seed, BATCH, k, self.agents))
         if isinstance(evaluations, np.ndarray) or evaluations:
             self.evaluations += evaluations
 

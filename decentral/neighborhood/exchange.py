@@ -169,7 +169,9 @@ class Exchanges(Traffic):
     def _queue(self, messages: Messages, second_part: bool = False) -> StartedExchange:
         """Pass the messages of `start` to the transport, and count their traffic."""
         k = messages[0].round
-        form: Any = messages[0].form if len(messages) == 1 else tuple([(m.form, m.round - k) for m in messages])
+        form: Any = messages[0].form
+        for other in messages[1:]:
+            form += (*other.form, other.round - k)
         exchange = self._exchanges.get(form)
         if exchange is None:
             exchange = self._exchanges[form] = self.exchange_type(self, messages)
@@ -189,7 +191,8 @@ class Exchanges(Traffic):
             transmissions = int(self.meter.send(arcs, nbytes, second_part).sum())
         self.wire_bytes += transmissions * nbytes
         self.ideal_bits += transmissions * exchange.ideal_bits
-        self._count_sent(exchange.sent)
+        if exchange.sent:
+            self._count_sent(exchange.sent)
         self.vectors += len(messages)
         return StartedExchange(messages, exchange)
 
@@ -219,11 +222,12 @@ class Exchanges(Traffic):
         if not isinstance(step, tuple):
             step = (step,) * len(messages)
         if len(messages) == 1:
-            m, u = messages[0], onto[0] if isinstance(onto, tuple) else onto
-            return self._read(m, ((0, m.payload), *received[0]), u, step[0], then)
-        references = (None,) * len(messages) if onto is None else onto
-        each = zip(messages, received, references, step, strict=True)
-        return tuple([self._read(m, ((0, m.payload), *blocks), u, own, then) for m, blocks, u, own in each])
+            return self._read(messages[0], received[0], onto[0] if isinstance(onto, tuple) else onto, step[0], then)
+        if onto is None:
+            onto = (None,) * len(messages)
+        if not len(onto) == len(step) == len(messages):
+            raise ValueError(f"{len(messages)} messages need as many references and steps")
+        return tuple(map(self._read, messages, received, onto, step, (then,) * len(messages)))
 
     def wait(self) -> None:
         """Wait until no message of this round is in flight. The exchanges and means must still be finished."""
@@ -231,11 +235,30 @@ class Exchanges(Traffic):
             if exchange.under_way:
                 exchange.wait()
 
-    def _read(self, message: Message, blocks: Blocks, u: Array | None, step: float, then: Then | None) -> Array:
-        """Decode the local and received blocks of one message, and return the result of `finish` for it."""
+    def _read(self, message: Message, received: Blocks, u: Array | None, step: float, then: Then | None) -> Array:
+        """Decode the local rows of one message and the received ones, and return the result of `finish` for it."""
+        compressor = message.compressor
+        payload = message.payload
+        if message.kind == "agents" and (then is not None or message.d > PIECE):
+            result = self._read_by_block(message, ((0, payload), *received), u, step, then)
+            if result is not None:
+                return result
+        if received:
+            payload = np.concatenate([payload, *(rows for _, rows in received)])
+        if message.kind == "arcs":
+            payload = payload.take(self.reverse, axis=0)
+        rows = (
+            compressor.decode(payload, message.d, message.dtype) if u is None else compressor.advance(payload, u, step)
+        )
+        return rows if then is None else then(rows)
+
+    def _read_by_block(
+        self, message: Message, blocks: Blocks, u: Array | None, step: float, then: Then | None
+    ) -> Array | None:
+        """Do what `_read` does without a copy of all payloads. Return None and do nothing if that is not possible."""
         compressor = message.compressor
         which = getattr(then, "__func__", None)
-        if which in (LocalOperations.disagreement, LocalOperations.laplacian) and message.kind == "agents":
+        if which in (LocalOperations.disagreement, LocalOperations.laplacian):
             weights = self.weights if which is LocalOperations.disagreement else None
             sums = compressor.mix(blocks, message.d, message.dtype, u, step, (self.ptr, self.head, weights))
             if sums is not None:
@@ -245,17 +268,11 @@ class Exchanges(Traffic):
                 for columns, estimate in in_pieces(blocks, u, step):
                     sums[:, columns] = self._differences(estimate, weights)
                 return sums
-        if u is not None and step == 1 and message.kind == "agents" and message.d > PIECE and self.device is None:
-            for first, rows in blocks:  # This needs no copy of all payloads.
+        if u is not None and step == 1 and message.d > PIECE and self.device is None:
+            for first, rows in blocks:
                 compressor.advance(rows, u[first : first + len(rows)], step)
             return u if then is None else then(u)
-        payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([rows for _, rows in blocks])
-        if message.kind == "arcs":
-            payload = payload.take(self.reverse, axis=0)
-        rows = (
-            compressor.decode(payload, message.d, message.dtype) if u is None else compressor.advance(payload, u, step)
-        )
-        return rows if then is None else then(rows)
+        return None
 
     def swap(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
         """Exchange raw bytes between pairs of agents. This call is COLLECTIVE between the ranks of partners.

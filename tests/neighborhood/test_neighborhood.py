@@ -178,7 +178,8 @@ def test_then_of_rows_in_several_places(name: str, d: int) -> None:
     for step in (1.0, 0.3):
         u, v = np.ones((2, 6, d))
         np.testing.assert_array_equal(
-            hood._read(of, blocks, u, step, hood.disagreement), hood.disagreement(C.advance(of.payload, v, step))
+            hood._read_by_block(of, blocks, u, step, hood.disagreement),
+            hood.disagreement(C.advance(of.payload, v, step)),
         )
         np.testing.assert_array_equal(u, v)
 
