@@ -564,6 +564,8 @@ def _check_metrics(record: RecordTable, target: dict[str, float], of_task: list[
 
 def toml_values(value: Any) -> Any:
     """Tables and lists of TOML values, without the keys whose value is None."""
+    if isinstance(value, (str, int, float)):  # Most are, and the next test is slow.
+        return value
     if isinstance(value, Mapping):
         return {str(k): toml_values(v) for k, v in value.items() if v is not None}
     return [toml_values(v) for v in value] if isinstance(value, list | tuple) else value

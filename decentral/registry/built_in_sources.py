@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from functools import cache
+from functools import cache, lru_cache
 from hashlib import sha256
 from pathlib import Path
 
@@ -18,15 +18,20 @@ IMPORT = re.compile(
 
 def digest(kind: type) -> str:
     """Return a digest of the files of a class's built-in bases, and of those that they import from the packages of components."""
-    modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
-    paths = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
-    files = [str(path) for path in paths if path.is_file()]
+    files = list(_files_of(kind))
     digests: dict[str, str] = {}
     for file in files:  # The list grows.
         if file not in digests:
             digests[file], imported = _read(file, os.stat(file).st_mtime)
             files += imported
     return sha256("".join(digests.values()).encode()).hexdigest()
+
+
+@lru_cache(maxsize=256)
+def _files_of(kind: type) -> tuple[str, ...]:
+    modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
+    paths = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
+    return tuple(str(path) for path in paths if path.is_file())
 
 
 @cache

@@ -79,7 +79,10 @@ def read_record(folder: Path) -> dict[str, Any] | None:
 
 def read_run_record(folder: Path) -> RunRecord:
     """Like `load_record`, but the record is empty, and so false, if run.json is missing or unreadable."""
-    return upgrade(read_record(folder) or {}, folder)
+    content = read_record(folder)
+    if not content:
+        return RunRecord()
+    return upgrade(content, folder)
 
 
 def _lines(path: Path) -> Iterator[list[str]]:

@@ -129,7 +129,7 @@ class _Field:
             part._missing_from = (view, self.key)
             return part
         if isinstance(self.default, (list, dict)):
-            return copy.deepcopy(self.default)
+            return copy.deepcopy(self.default) if self.default else self.default.copy()
         return self.default
 
     def __set__(self, view: JsonObject, value: Any) -> None:
@@ -150,6 +150,8 @@ def _type_check(annotation: Any) -> Callable[[Any], bool]:
     kind = get_origin(annotation) or annotation
     if kind is Any:
         return lambda value: True
+    if kind is dict and get_args(annotation)[1:] == (Any,):
+        return lambda value: isinstance(value, dict)
     checks = [_type_check(argument) for argument in get_args(annotation)]
     if isinstance(annotation, UnionType):
         return lambda value: any(fits(value) for fits in checks)

@@ -27,7 +27,7 @@ from typing import Any
 from msgspec.structs import replace
 from threadpoolctl import threadpool_limits
 
-from decentral import logs, runner
+from decentral import host, logs, runner
 from decentral.errors import ConfigError, DecentralError, counted, import_failure
 from decentral.experiment import Experiment
 from decentral.kernels import devices
@@ -249,6 +249,7 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
     gc.freeze()  # A collection of the parent's objects would copy all their pages.
     os.environ["DECENTRAL_THREADS"] = "1"
     threadpool_limits(1)  # a notebook has loaded NumPy with a thread for each core
+    os.environ.update(dict.fromkeys(host.THREADS, "1"))  # for libraries that load later
     for name in (*SIZE, *RANK):  # a run of a worker is a run in one process, whatever started the worker
         os.environ.pop(name, None)
     try:
@@ -277,7 +278,7 @@ def _work(
 
 def _execute(e: Experiment, relatives: list[Path], begun: str) -> None:
     try:
-        if replace(e).digest != e.digest:
+        if e.contents and replace(e).digest != e.digest:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
         outcome = continued(e, relatives=relatives, quick_seconds=QUICK)
     except (Exception, SystemExit) as error:

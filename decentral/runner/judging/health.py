@@ -201,7 +201,7 @@ def first_ending(rules: list[Rule], index: int, row: Row) -> Ending | None:
 
 
 def finite(row: Row) -> bool:
-    return all(np.isfinite(value) for value in row.values())
+    return all(map(math.isfinite, row.values()))
 
 
 def _has_three_spans(course: Course) -> bool:

@@ -139,7 +139,8 @@ class Choice:
             folders = [path.parent for path in Path(e.out).glob(f"{escape(e.name)}-????????/checkpoint")]
         if not request.resume:  # Then only a stopped run is worth a warning.
             folders = [folder for folder in folders if not (folder / "final.npz").exists()]
-        self._add(self.own)
+        if checkpoints(e.folder):
+            self._add(self.own)
         for folder in sorted(set(folders) - {e.folder}):
             with suppress(FormatError):
                 self._add(StoredRun(folder, e))
