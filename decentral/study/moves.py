@@ -30,15 +30,18 @@ def of_complete_runs(keys: Collection[str], is_work_free: bool) -> Directions:
         keys: Those that may move.
         is_work_free: Whether the goal does not count the samples of a round. Then only more samples are tried.
     """
-    others = [{key: 1.4} for key in keys if key not in (STEP_SIZE, REFERENCE_STEP, LOCAL_STEPS, BATCH)]
-    if is_work_free:
-        moves = both_ways([{STEP_SIZE: 1.4}, _local_steps(1.5), *others])
-        moves += [{BATCH: 4.0}, _finer_round(2.0)]
+    others = [key for key in keys if key not in (STEP_SIZE, REFERENCE_STEP, LOCAL_STEPS, BATCH)]
+    moves: list[Move]
+    if (
+        is_work_free
+    ):  # A large batch removes the noise. The step sizes then begin near their limits, so they move little.
+        moves = [{BATCH: 4.0}, *({key: 1.2} for key in others)]
+        moves += both_ways([{STEP_SIZE: 1.2}, _local_steps(1.25)])
+        moves += [*({key: 1 / 1.2} for key in others), _finer_round(2.0)]
     else:
         same_noise = {BATCH: 0.5, STEP_SIZE: 0.5}
-        moves = both_ways(
-            [{BATCH: 0.5}, same_noise, _finer_round(0.5), {STEP_SIZE: 1.4}, _local_steps(1 / 1.5), *others]
-        )
+        moves = both_ways([{BATCH: 0.5}, same_noise, _finer_round(0.5), {STEP_SIZE: 1.4}, _local_steps(1 / 1.5)])
+        moves += both_ways({key: 1.4} for key in others)
     seldom_useful = both_ways([{REFERENCE_STEP: 1.5}])
     stages = [_scaled(moves, keys, LENGTHS[0])]
     return stages + [_scaled(moves + seldom_useful, keys, length) for length in LENGTHS[1:]]
