@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from dataclasses import dataclass
 from typing import Any
 
@@ -68,12 +69,14 @@ class Lossy(InProcess):
         super().__init__(*args, **kwargs)
         self.lost, self.g, self.head = lost, self.m, self.n + self.reverse
 
-    def _read(self, message: Any, blocks: Any, *how: Any) -> Any:
+    def _read(self, message: Any, received: Any, *how: Any) -> Any:
         sent = message.payload[self.tail] if message.kind == "agents" else message.payload.copy()
         zeros, key = np.zeros((1, message.d), message.dtype), Key(0, Purpose.TEST, 0, np.zeros(1, np.int64))
         sent[self.lost(message.round, self.arcs)] = message.compressor.encode(zeros, key)
         rows = np.concatenate((message.payload, sent)) if message.kind == "agents" else sent
-        return super()._read(message, ((0, rows),), *how)
+        arrived = copy.copy(message)
+        arrived.payload = rows
+        return super()._read(arrived, (), *how)
 
 
 def facts_of(hood: Neighborhood, problem: Problem, estimator: str = "full", batch: int = 1) -> Facts:

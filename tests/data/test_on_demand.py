@@ -15,6 +15,7 @@ from decentral.errors import DecentralError
 from decentral.experiment.assembly import Data
 from decentral.experiment.own_data import as_benchmark
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import sites
 
 PAIR = {"path": "X0.npy", "labels": "y0.npy"}
 SOURCES = {
@@ -168,8 +169,8 @@ def test_only_rank_zero_hashes_and_needs_the_file(is_shared, monkeypatch):
     monkeypatch.setattr(hashlib, "file_digest", lambda file, name: hashed.append(file.name) or digest(file, name))
     e = experiment({"path": "0.npz"})
     setup = decentral.setup(e)
-    assert len(set(ranks.all_gather(e.digest))) == 1
     assert len(hashed) == (ranks.rank == 0)
+    assert len(set(ranks.all_gather(sites.agreed(e, ranks).digest))) == 1
     assert isinstance(setup.data.dataset.X, lazy.Rows) == is_shared
 
 
@@ -177,6 +178,7 @@ def test_only_rank_zero_hashes_and_needs_the_file(is_shared, monkeypatch):
 def test_the_search_reads_only_a_subsample_of_a_mapped_file(tmp_path, monkeypatch):
     from decentral.autotune import searches, surrogate
     from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import sites
 
     ranks = Ranks.start()
     X = np.random.default_rng(0).normal(size=(900, 4))

@@ -47,9 +47,8 @@ def main() -> None:
     os.stat, mpi.Watched.__getattr__ = audited_stat, recorded  # type: ignore[assignment, method-assign]
     rank = mpi.world().rank
     decentral.run(decentral.load("auto.toml"))
-    decentral.run(decentral.load("faults.toml", ["rounds=6"]))
-    experiment = decentral.load("faults.toml")
-    assert decentral.run(experiment, resume=True).folder == experiment.folder
+    short = decentral.run(decentral.load("faults.toml", ["rounds=6"]))
+    assert decentral.run(decentral.load("faults.toml"), resume=True).rounds > short.rounds
     try:
         decentral.run(decentral.load("faults.toml", ["data.path=bad{agent}.csv", "data.fewest_rows=1"]))
     except DataError as error:
