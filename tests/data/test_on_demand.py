@@ -178,7 +178,6 @@ def test_only_rank_zero_hashes_and_needs_the_file(is_shared, monkeypatch):
 def test_the_search_reads_only_a_subsample_of_a_mapped_file(tmp_path, monkeypatch):
     from decentral.autotune import searches, surrogate
     from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import sites
 
     ranks = Ranks.start()
     X = np.random.default_rng(0).normal(size=(900, 4))
