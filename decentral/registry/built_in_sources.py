@@ -18,7 +18,7 @@ IMPORT = re.compile(
 
 def digest(kind: type) -> str:
     """Return a digest of the files of a class's built-in bases, and of those that they import from the packages of components."""
-    files = list(_files_of(kind))
+    files = list(_files_of(kind, ROOT))
     digests: dict[str, str] = {}
     for file in files:  # The list grows.
         if file not in digests:
@@ -28,9 +28,9 @@ def digest(kind: type) -> str:
 
 
 @lru_cache(maxsize=256)
-def _files_of(kind: type) -> tuple[str, ...]:
+def _files_of(kind: type, root: Path) -> tuple[str, ...]:
     modules = [base.__module__ for base in kind.__mro__ if base.__module__.startswith("decentral.")]
-    paths = [ROOT.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
+    paths = [root.joinpath(*module.split(".")[1:]).with_suffix(".py") for module in modules]
     return tuple(str(path) for path in paths if path.is_file())
 
 
