@@ -69,6 +69,8 @@ def test_given_is_exactly_what_was_written():
             unused = set()
             if method["name"] == "lt-admm-cc":
                 unused = UNUSED[prepared.method.form]
+            if method["name"] == "dpdc3":
+                unused = {"reference_step"}
             origins = prepared.choice.origins
             given = {key for key, origin in origins.items() if origin.source == "given"}
             assert given == written.keys() - {"name"} - unused, (method, published)

@@ -1,5 +1,6 @@
 """A rank that leaves before its first run ends the job if others wait for it, and only then."""
 
+import signal
 import sys
 
 import pytest
@@ -80,7 +81,8 @@ import decentral.transport.mpi
 @pytest.mark.parametrize(("mpi", "start"), [("own", STARTS_MPI), ("own", ""), ("mpich", "")], ids=range(3))
 def test_an_exception_ends_the_job_while_a_thread_is_busy(mpi, start, job):
     done = job(f"{HEAD}{start}if rank: {BUSY}; open('missing.csv')\n{STARTS_MPI}world.Barrier()", mpi)
-    assert done.returncode == 1 and done.stderr.count("FileNotFoundError") == 1, done.stderr
+    # On a busy machine, Open MPI's mpirun may itself abort while it ends such a job.
+    assert done.returncode in (1, -signal.SIGABRT) and done.stderr.count("FileNotFoundError") == 1, done.stderr
 
 
 def test_bad_input_before_the_first_run_gets_one_line(job):

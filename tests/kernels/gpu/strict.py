@@ -103,6 +103,9 @@ class ndarray(NDArrayOperatorsMixin):
     def __dlpack_device__(self):
         return self.host.__dlpack_device__()
 
+    def take(self, indices, axis):
+        return np.take(self, indices, axis=axis)
+
     def _index(self, at):
         for a in at if isinstance(at, tuple) else (at,):
             if isinstance(a, ndarray) and a.dtype == bool or isinstance(a, list):
