@@ -193,7 +193,7 @@ def test_each_view_has_every_note(frame, at, data):
     with redirect_stdout(io.StringIO()), redirect_stderr(beside_csv):
         _print_csv([comparison])
     with warnings.catch_warnings(action="ignore"):
-        in_frame = frame_of(comparison).attrs["notes"]
+        in_frame = frame_of(comparison, None).attrs["notes"]
     paragraphs = re.findall(r"(?m)^<p[^>]*>(.*)</p>$", html.page_of(comparison, []))
     views = {
         "terminal": terminal.getvalue().splitlines(),
