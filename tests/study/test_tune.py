@@ -105,13 +105,13 @@ def test_steps_that_suit_one_seed_alone_are_not_the_best(config: Path, monkeypat
 
 
 def test_steps_that_diverge_beyond_a_loose_target_are_not_the_best(config: Path) -> None:
-    """With step_size = 1.5 this method reaches the target in 3 rounds instead of 4, and diverges after round 20."""
+    """With step_size = 1.5 this method reaches the target in 3 rounds, and diverges after round 20."""
     config.with_name("late.py").write_text(LATE)
     loose = {
         "target.grad_norm_sq": 0.01,
         "problem.mu": 0.01,
         "algorithm.name": "late.py:Late",
-        "algorithm.step_size": 1.0,
+        "algorithm.step_size": 1.5 / 4,  # The first move multiplies it by 4.
     }
     loose["algorithm.mixing_step"] = 1.7
     (tuning,) = decentral.tune(decentral.load(config, list(loose.items())), trials=4, workers=1)
@@ -150,7 +150,7 @@ def test_a_trial_that_was_cut_short_is_judged_whole_before_it_is_the_best(config
         "target.grad_norm_sq": 0.01,
         "problem.mu": 0.01,
         "algorithm.name": "late.py:Late",
-        "algorithm.step_size": 1.0,
+        "algorithm.step_size": 1.5 / 4,  # The first move multiplies it by 4.
     }
     (tuning,) = decentral.tune(decentral.load(config, list(loose.items())), trials=2, workers=1)
     first, cut = (
