@@ -45,7 +45,10 @@ INLINE int64_t ceil_div(int64_t a, int64_t b) { return (a + b - 1) / b; }
 /* The smallest float at or above m in {0} or the range of scales; 0 where there is none. */
 INLINE int scale_above(double m, float *scale) {
     float s = (float)m;
-    if ((double)s < m) s = nextafterf(s, INFINITY);
+    uint32_t bits;
+    memcpy(&bits, &s, 4);
+    bits += (double)s < m; /* the next float, without a branch that would be mispredicted half of the time */
+    memcpy(&s, &bits, 4);
     if (s > 0 && s < SMALLEST_SCALE) s = SMALLEST_SCALE;
     *scale = s;
     return s <= LARGEST_SCALE; /* false for NaN */
