@@ -100,6 +100,33 @@ def test_the_bits_of_an_agent_do_not_depend_on_the_others(form, dtype, batch):
 
 
 @pytest.mark.parametrize(
+    "kind, form, agents, count, threads",
+    covering([Logistic, LeastSquares], ["dense", "packed", "sparse"], [2, 8, 9, 81], [2, 600], [1, 3]),
+)
+def test_agents_that_step_side_by_side_have_the_bits_of_single_ones(kind, form, agents, count, threads):
+    """The kernel takes eight agents at a time, and draws 512 samples at a time."""
+    whole = problem_of(kind, form)
+    ptr = np.linspace(0, PTR[-1], agents + 1).astype(np.int64)
+    ptr[1] = 1  # This agent draws nothing.
+
+    def models(first, end):
+        rows = slice(ptr[first], ptr[end])
+        problem = type(whole)(whole.X[rows], whole.y[rows], ptr[first : end + 1] - ptr[first], whole.l2)
+        oracle = Oracle(problem, SAGA(), np.arange(first, end), seed=7)
+        x = np.zeros((end - first, problem.d))
+        steps.take_steps(oracle, oracle.init(x), x, 0, count, 0.01)
+        return x
+
+    before = kernels.threads
+    kernels.use_threads(threads)
+    try:
+        together = models(0, agents)
+    finally:
+        kernels.use_threads(before)
+    assert np.array_equal(together, np.vstack([models(agent, agent + 1) for agent in range(agents)]))
+
+
+@pytest.mark.parametrize(
     "name",
     "lt-admm-cc lead cedas cold led k-gt nids proxskip choco-sgd fedavg scaffold scaffnew scafflix fedcomloc".split(),
 )
