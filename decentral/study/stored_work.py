@@ -9,13 +9,19 @@ import math
 from collections.abc import Sequence
 from pathlib import Path
 
+from decentral import logs
+from decentral._version import __version__
 from decentral.experiment import Experiment
 from decentral.experiment.objective_migration import as_in_0_16, as_in_0_17, objective_in
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT
 from decentral.runner.resuming.replacement import folder_to_resume
-from decentral.runner.resuming.resume import OUTDATED, doubt_about, move_to_outdated
-from decentral.storage.folder import Lock
+from decentral.runner.resuming.resume import OUTDATED, doubt_about, free_place, move_to_outdated
+from decentral.storage.folder import Lock, replaced
 from decentral.storage.records import read_run_record, read_settings
+
+log = logs.Logger(__name__)
+WRITTEN_BY = f"# written by decentral {__version__}\n"
+"""A line of the configuration files that a tuning writes."""
 
 
 def with_stored_defaults(runs: Sequence[Experiment], folder: Path) -> list[Experiment]:
@@ -57,3 +63,20 @@ def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
             move_to_outdated(folder, why)
     finally:
         lock.release()
+
+
+def keep_former_winners(files: Sequence[Path]) -> None:
+    """Copy those of a tuning's files that another version has written into `OUTDATED`, before they are replaced.
+
+    They are still in place if the tuning was resumed, or if the folders of its trials were deleted.
+    """
+    contents = {file: file.read_bytes() for file in files if file.is_file()}
+    former = {file: content for file, content in contents.items() if WRITTEN_BY.encode() not in content}
+    if not former:
+        return
+    place = free_place(files[0].parent)
+    place.mkdir(exist_ok=True)
+    for file, content in former.items():
+        with replaced(place / file.name) as copy:
+            copy.write(content)
+    log.info(f"the best configurations of another version are now in {place}")

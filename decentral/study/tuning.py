@@ -325,8 +325,9 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
     Returns the file of that study and the folder of its results.
     """
     given, folder = tunings[0].given, tunings[0].folder
-    header = "".join(f"# {line}\n" for line in command.splitlines())
+    header = "".join(f"# {line}\n" for line in command.splitlines()) + stored_work.WRITTEN_BY
     winners = [tuning.winner for tuning in tunings]
+    texts = {}
     cases = []
     for tuning, winner in zip(tunings, winners, strict=True):
         first, best = tuning.done()[0], tuning.best
@@ -334,7 +335,7 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
         index = f"-{namesakes.index(tuning) + 1}" if len(namesakes) > 1 else ""
         comment = f"the best of {tuning.trials} trials: {spent(tuning, best)}; untuned: {spent(tuning, first)}"
         text = f"{header}# {comment}\n\n{tuning.tuned.toml()}"
-        write_text(folder / f"best-{tuning.name}{index}-{_suffix([tuning])}.toml", text)
+        texts[folder / f"best-{tuning.name}{index}-{_suffix([tuning])}.toml"] = text
         # even if unchanged: `compare` ranks the tuned runs
         cases.append({"name": tuning.name + TUNED, **_case(tuning, winner)})
         # a study stops at the target, and would not show that the untuned run leaves it again
@@ -344,7 +345,10 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
     study = study_table(tunings) | {"seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
     shared = {key: value for key, value in winners[0].table().items() if key != "algorithm"}  # each case has its own
     text = tomli_w.dumps(shared | {"out": given.out, "study": study})
-    write_text(file, f"{header}# the best trial of each method, on seeds that were not used for tuning\n\n{text}")
+    texts[file] = f"{header}# the best trial of each method, on seeds that were not used for tuning\n\n{text}"
+    stored_work.keep_former_winners(list(texts))
+    for path, text in texts.items():
+        write_text(path, text)
     return file, given.folder.parent / study["name"]
 
 

@@ -93,6 +93,23 @@ def test_a_tuning_continues_with_its_objective():
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 3
 
 
+@pytest.mark.parametrize("resumes", [True, False])
+def test_the_former_winner_outlasts_a_tuning_in_its_folder(command, resumes):
+    best = Path("results/tuned-tune/best-nids-grad_norm_sq.toml")
+    best.write_text("# the former winner\n")
+    options = ["--for", "grad_norm_sq", "--workers", 1, "--trials", 3]
+    if resumes:
+        options.append("--resume")
+    else:
+        for record in list(best.parent.glob("*/run.json")):
+            shutil.rmtree(record.parent)
+    for _ in range(2):  # The second time, the file is this version's own.
+        assert command("tune", "tuned.toml", *options).status == 0
+    (kept,) = Path("results/.outdated").rglob("best-*.toml")
+    assert kept.read_text() == "# the former winner\n"
+    assert "step_size" in best.read_text()
+
+
 def test_a_repeated_tuning_keeps_the_former_winner(command):
     Path("results/tuned-tune/best-nids-grad_norm_sq.toml").write_text("# the former winner\n")
     before = contents(Path("results/tuned-tune"))

@@ -171,10 +171,14 @@ def move_to_outdated(folder: Path, why: str) -> None:
 
 def move_away(folder: Path) -> Path:
     """Move a folder to the next free number in `OUTDATED`, and return that place. Raises OSError."""
+    return folder.rename(free_place(folder))
+
+
+def free_place(folder: Path) -> Path:
+    """Return the path with the next free number for a folder in `OUTDATED`. Raises OSError."""
     place = folder.parent / OUTDATED / folder.name
     place.mkdir(parents=True, exist_ok=True)
-    place /= next(str(n) for n in count(1) if not (place / str(n)).exists())
-    return folder.rename(place)
+    return place / next(str(n) for n in count(1) if not (place / str(n)).exists())
 
 
 def done(e: Experiment) -> RunRecord:
