@@ -5,6 +5,8 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
+from decentral.report.drawing.grid_maps import grids_of
+from decentral.report.tables.comparison import compared
 from decentral.storage.records import read_run_record
 from decentral.study import grid
 from decentral.study.sweeps import swept_keys
@@ -84,6 +86,16 @@ def test_a_grid_over_step_sizes_keeps_one_recursion_and_never_restarts(tmp_path,
     assert all(len(record.attempts) == 1 for record in records)
     assert "diverged" in {record.status for record in records}
     assert not any(record.advice.set for record in records if record.status == "diverged")
+
+
+def test_a_grid_has_the_cells_at_the_default_of_a_newer_key(tmp_path):
+    vary = {"algorithm": {"step_size": [0.01, 0.02], "mixing_step": [0.5, 1.0]}}
+    outcomes = [
+        decentral.run(one.experiment) for one in planned(tmp_path, {"vary": vary}, algorithm={"name": "nids"}).runs
+    ]
+    assert sum("mixing_step =" in (outcome.folder / "config.toml").read_text() for outcome in outcomes) == 2
+    (cells,) = grids_of(compared(outcomes).rows)
+    assert sorted(cells.rows) == [(0.01, 0.5), (0.01, 1.0), (0.02, 0.5), (0.02, 1.0)]
 
 
 def test_a_network_of_unknown_smoothness_can_be_swept(tmp_path):
