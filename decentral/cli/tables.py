@@ -9,10 +9,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rich.console import Console
-from rich.table import Column, Table
-from rich.text import Text
-
 from decentral.cli.printing import duration, value_text
 from decentral.errors import ConfigError, counted
 from decentral.experiment import marks, shell
@@ -39,6 +35,10 @@ COLUMNS = 6
 
 def _print_table(left: Iterable[str], right: Iterable[str], rows: Iterable[Iterable[str]], *last: str) -> None:
     """Print a table with left-aligned columns, then right-aligned ones, then the left-aligned `last`."""
+    from rich.console import Console  # 20 ms, and most studies print no table
+    from rich.table import Column, Table
+    from rich.text import Text
+
     before, after = ([Column(Text(name), overflow="fold") for name in names] for names in (left, last))
     numbers = [Column(Text(name), justify="right") for name in right]
     table = Table(*before, *numbers, *after, box=None, pad_edge=False, header_style="bold")
