@@ -91,7 +91,7 @@ def flat(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Return nested tables as one table with dotted keys."""
     values: dict[str, Any] = {}
     for key, value in table.items():
-        if isinstance(value, Mapping):
+        if not isinstance(value, (str, int, float)) and isinstance(value, Mapping):  # The second test is slow.
             values |= flat(value, f"{prefix}{key}.")
         else:
             values[prefix + key] = value

@@ -18,7 +18,7 @@ from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
 from decentral.report.reading.budget import Budget
-from decentral.report.tables.comparison import Comparison, compared, priced
+from decentral.report.tables.comparison import compared, priced
 from decentral.report.tables.tidy import frame_of
 from decentral.storage.recorder import unwritable
 from decentral.study import grid, same_problem
@@ -87,12 +87,13 @@ def run_study(
         plan = tune(plan, Search(trials, goal, prices=(network, t_g), resume=resume), workers, Printer(quiet))
     if resume:
         plan = grid.with_stored_defaults(plan)
-    exit_status, comparison = _execute(plan, plan.runs, count_workers(workers), quiet, resume)
+    exit_status, summary = _execute(plan, plan.runs, count_workers(workers), quiet, resume)
     if exit_status > 128:
         raise KeyboardInterrupt
-    if comparison is None or (at, network, t_g) != (None, None, None):
-        comparison = compared(priced(plan.folder, network, t_g), at=at)
-    frame = frame_of(comparison, network)
+    if summary.comparison is None or (at, network, t_g) != (None, None, None):
+        frame = frame_of(compared(priced(plan.folder, network, t_g), at=at), network)
+    else:
+        frame = frame_of(summary.comparison, network, summary.columns)
     frame.attrs["folder"] = str(plan.folder)
     return frame
 
@@ -181,8 +182,8 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
 
 def _execute(
     plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool, resume: bool
-) -> tuple[int, Comparison | None]:
-    """Do what `execute` does. On rank 0, also return the comparison of the stored runs."""
+) -> tuple[int, grid.Summary]:
+    """Do what `execute` does. On rank 0, also return the summary of the stored runs."""
     rank, size = launched_rank(), max(1, launched())
     experiments = [run.experiment for run in plan.runs]
     same_problem.check_functions(experiments)
@@ -196,16 +197,16 @@ def _execute(
         signal, ended = work_off([run.experiment for run in runs], workers, (rank, size), printer.runs, resume)
     finally:
         printer.stop()
-    comparison = None
+    summary = grid.Summary()
     if rank == 0:
         same_problem.check_records(experiments)
         try:
-            comparison = grid.summary(plan)
+            summary = grid.summary(plan)
         except OSError as error:
             raise unwritable(plan.folder, error) from None
         status.report(status.Status(status.Event.ENDED, str(plan.folder)))
-        tables.print_study(plan, ended, len(runs), comparison, stale)
+        tables.print_study(plan, ended, len(runs), summary.comparison, stale)
     if signal:
-        return 128 + signal, comparison
+        return 128 + signal, summary
     has_failed = rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs))
-    return int(has_failed), comparison
+    return int(has_failed), summary

@@ -147,20 +147,30 @@ class _Field:
 
 def _type_check(annotation: Any) -> Callable[[Any], bool]:
     """Return a function that tells whether a value has the declared type. All numbers and truth values count as one type."""
-    kind = get_origin(annotation) or annotation
-    if kind is Any:
-        return lambda value: True
-    if kind is dict and get_args(annotation)[1:] == (Any,):
-        return lambda value: isinstance(value, dict)
+    if classes := _classes(annotation):
+        return lambda value: isinstance(value, classes)
     checks = [_type_check(argument) for argument in get_args(annotation)]
     if isinstance(annotation, UnionType):
         return lambda value: any(fits(value) for fits in checks)
-    if kind in (Sequence, list):
-        return lambda value: isinstance(value, (list, tuple)) and all(map(checks[0], value))
-    if kind is dict:
+    if get_origin(annotation) is dict:
         return lambda value: isinstance(value, dict) and all(map(checks[1], value.values()))
+    return lambda value: isinstance(value, (list, tuple)) and all(map(checks[0], value))
+
+
+def _classes(annotation: Any) -> tuple[type, ...]:
+    """Return the classes of the values of a type, or () if their items must be checked too."""
+    kind = get_origin(annotation) or annotation
+    if isinstance(annotation, UnionType):
+        members = [_classes(member) for member in get_args(annotation)]
+        return sum(members, ()) if all(members) else ()
+    if kind is Any:
+        return (object,)
+    if kind is dict and get_args(annotation)[1:] == (Any,):
+        return (dict,)
+    if kind in (Sequence, list, dict):
+        return ()
     if kind in (bool, int, float):
-        return lambda value: isinstance(value, NUMBERS)
+        return NUMBERS
     if issubclass(kind, JsonObject):
-        return lambda value: isinstance(value, dict)
-    return lambda value: isinstance(value, kind)
+        return (dict,)
+    return (kind,)

@@ -465,18 +465,27 @@ def _turn(study: Study) -> Iterator[None]:
         lock.release()
 
 
-def summary(study: Study) -> Comparison | None:
-    """Write study.csv, with a row per existing run. Return the comparison of these runs, or None if there are none."""
+@dataclass(frozen=True)
+class Summary:
+    """The comparison of a study's stored runs, or None if there are none, and the columns of its study.csv."""
+
+    comparison: Comparison | None = None
+    columns: dict[str, list[Any]] | None = None
+
+
+def summary(study: Study) -> Summary:
+    """Write study.csv, with a row per existing run."""
     with _turn(study):
         folders = study.folders
         if _joined(study):
             folders = [study.folder / name for name in listed_runs(study.folder)]
         folders = [folder for folder in folders if (folder / "run.json").exists()]
         if not folders:
-            return None
+            return Summary()
         comparison = compared(read_runs(*folders))
-        write_text(study.folder / "study.csv", to_csv(by_run(comparison)))
-    return comparison
+        columns = by_run(comparison)
+        write_text(study.folder / "study.csv", to_csv(columns))
+    return Summary(comparison, columns)
 
 
 @dataclass(frozen=True)

@@ -161,8 +161,9 @@ class Budget:
         rows = self.rows_with(run, metric)
         if rows == [0] and self.row_with(run, metric) is None:
             return None
-        values = [float(run.trace[metric][row]) for row in rows]
-        return min(filter(math.isfinite, values), key=lambda value: run.sign(metric) * value, default=None)
+        values = filter(math.isfinite, run.trace[metric][rows].tolist() if rows else [])
+        best = max if metric in run.maximize else min
+        return best(values, default=None)
 
     def ranked_value(self, run: Run, metric: str) -> float | None:
         """Return `value_of`, or an infinitely bad value if the run diverged or crashed before, or the metric overflowed."""

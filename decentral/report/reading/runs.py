@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +59,10 @@ TUNED = "-tuned"
 """The suffix of the name of a run whose step sizes come from `decentral tune`."""
 LISTED = "runs.txt"  # lists the current runs of a study in order; its folder may also hold runs of an earlier version
 STUDY = "study.json"  # beside it: the format of the study, the version that last ran it, and its dropped keys
+NAME_AND_SEED = re.compile(r'name = "[^"\n]*"\nseed = \d+\n')
+"""The first lines of config.toml."""
+_shared_tables = lru_cache(maxsize=256)(tomllib.loads)
+"""Parses the other lines once for all seeds of a run. Its results must not be changed."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -99,6 +103,11 @@ class Run:
         """`record` with typed fields, and with today's meaning if an older release wrote it."""
         return upgrade(self.record, self.folder)
 
+    @cached_property
+    def real_folder(self) -> Path:
+        """The absolute path of the folder, without symbolic links."""
+        return self.folder.resolve()
+
     def fact(self, *keys: str, default: Any = None) -> Any:
         """Return the entry of run.json under these nested keys, or the default if it is missing or null."""
         value: Any = self.record
@@ -110,6 +119,8 @@ class Run:
     def _tables(self) -> dict[str, Any] | None:
         """The content of config.toml, or None if it cannot be parsed."""
         try:
+            if head := NAME_AND_SEED.match(self.config):
+                return tomllib.loads(head[0]) | _shared_tables(self.config[head.end() :])
             return tomllib.loads(self.config)
         except (ValueError, RecursionError):
             return None
@@ -497,7 +508,7 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
         if not is_listed:
             found.sort(key=lambda run: (run.run_record.start or "~", run.folder))
         for run in found:
-            runs.setdefault(run.folder.resolve(), run)
+            runs.setdefault(run.real_folder, run)
     if places and not runs:
         raise ConfigError(_no_run_folder(Path(places[0])))
     return _with_common_directions(_without_duplicates(runs))

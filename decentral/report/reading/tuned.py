@@ -75,7 +75,7 @@ def _read_tuning(file: Path, version: tuple[int, int, int]) -> StoredTuning:
 
 def _from_folder_name(run: Run) -> Tuned:
     """Earlier releases recorded the goal and the keys of --vary only in the name of the study: NAME-tuned-GOAL-KEY-KEY."""
-    _, separator, suffix = run.folder.resolve().parent.name.rpartition(f"{TUNED}-")
+    _, separator, suffix = run.real_folder.parent.name.rpartition(f"{TUNED}-")
     goal, *varied = suffix.split("-")
     if not separator or goal not in (*COST_GOALS, *run.trace):
         return Tuned()

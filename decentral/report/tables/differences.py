@@ -130,6 +130,8 @@ def differing_values(
 ) -> dict[str, dict[Group, str]]:
     """Return the value in each row, for each key that differs between the rows and that their names do not show."""
     together = [group for group in together if _started(group)]
+    if len(together) < 2:
+        return {}
     of_relatives = _differing_among_relatives(together)
     settings = {
         group: [

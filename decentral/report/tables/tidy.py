@@ -223,11 +223,14 @@ def results(
     return frame_of(compared(priced(read_runs(*places), network, t_g), to, at, metrics), network)
 
 
-def frame_of(comparison: Comparison, network: str | None) -> DataFrame:
-    """Return the frame of `results` for a comparison, and warn of the numbers that may not be what they seem."""
+def frame_of(comparison: Comparison, network: str | None, columns: dict[str, list[Any]] | None = None) -> DataFrame:
+    """Return the frame of `results` for a comparison, and warn of the numbers that may not be what they seem.
+
+    `columns` is the result of `by_run`, if the caller has it.
+    """
     pandas = need("pandas", "decentral.results", instead="read study.csv")
     for doubt in [*other_versions(comparison.runs), *(note.text for note in comparison.notes_of(Kind.DOUBT))]:
         warnings.warn(doubt, RunWarning, stacklevel=3)
-    frame = pandas.DataFrame(by_run(comparison))
+    frame = pandas.DataFrame(columns or by_run(comparison))
     frame.attrs["notes"] = [note.line for note in comparison.notes]
     return frame.rename(columns={"seconds": "measured"}) if network else frame
