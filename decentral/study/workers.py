@@ -248,8 +248,7 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     gc.freeze()  # A collection of the parent's objects would copy all their pages.
     os.environ["DECENTRAL_THREADS"] = "1"
-    threadpool_limits(1)  # a notebook has loaded NumPy with a thread for each core
-    os.environ.update(dict.fromkeys(host.THREADS, "1"))  # for libraries that load later
+    _use_one_thread()
     for name in (*SIZE, *RANK):  # a run of a worker is a run in one process, whatever started the worker
         os.environ.pop(name, None)
     try:
@@ -258,6 +257,17 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
         os._exit(130)
     except ConfigError:  # The parent meets the same error, and reports it.
         os._exit(2)
+
+
+def _use_one_thread() -> None:
+    """A notebook has loaded NumPy with a thread for each core."""
+    threadpool_limits(1)
+    os.environ.update(dict.fromkeys(host.THREADS, "1"))  # for libraries that load later
+    # Setting the limit restarts all threads of OpenBLAS, and each would spin for 0.1 s. It ends them before a fork.
+    child = os.fork()
+    if child == 0:
+        os._exit(0)
+    os.waitpid(child, 0)
 
 
 def _work(
