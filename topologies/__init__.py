@@ -23,6 +23,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from functools import cache
 from typing import Any
 
 from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, nearest, unknown
@@ -79,6 +80,13 @@ def family_of(name: str) -> Callable[..., Any] | None:
     if (base := base_of(name)) and name not in CHANGING:
         return changing.base_family(base)
     return FAMILIES.get(name) or CHANGING.get(name)
+
+
+@cache
+def takes_seed(spec: str) -> bool:
+    """Return whether the specification names a built-in family that draws its edges."""
+    family = family_of(parse(spec)[0])
+    return family is not None and "seed" in inspect.signature(family).parameters
 
 
 def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any) -> Graph:

@@ -48,6 +48,18 @@ class Cache(dict[str, Any]):
         part: T = self[name]
         return part
 
+    def graph_of_other_seed(self, e: Experiment) -> tuple[Graph, MixingMatrix] | None:
+        """The graph and weights of the previous setting, if that differs only in a seed which they do not depend on."""
+        previous = self.previous or Cache()
+        if "graph" not in previous or previous.setting | {"seed": repr(e.seed)} != self.setting:
+            return None
+        built: tuple[Graph, MixingMatrix] = previous["graph"]
+        is_drawn = e.graph.seed is None and topologies.takes_seed(e.graph.topology)
+        if is_drawn or built[0].changes is not None:
+            return None
+        logs.collect(previous.warnings["graph"])
+        return built
+
     def reuse_graph(self, graph: Graph, weights: MixingMatrix) -> tuple[Graph, MixingMatrix]:
         """The graph and weights of the previous setting if they are equal to these, because their spectra are known."""
         old, old_weights = (self.previous or Cache()).get("graph", (None, None))
@@ -89,7 +101,7 @@ def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
     if "prox" in e.problem or not e.kind.is_reusable:
         return Cache()
     topology, problem = e.graph.topology, e.problem["name"]
-    built_in_graph = topologies.family_of(topology) or topology.startswith("file:")
+    built_in_graph = topology.startswith("file:") or topologies.family_of(topologies.parse(topology)[0])
     if not built_in_graph or problem not in problems.NAMES or ":" in str(e.data.get("name")):
         return Cache()
     setting = _deciding_keys(e) | {"derived": (e.gone, e.objective, has_free_intercept(e), variant)}

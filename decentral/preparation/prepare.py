@@ -430,6 +430,9 @@ def _graph_and_weights(
     def check_memory(agents: int, arcs: float) -> None:
         memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]))
 
+    if built := cache.graph_of_other_seed(e):
+        check_memory(built[0].n_agents, built[0].n_arcs)
+        return built
     graph, weights = communication.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
     old, old_weights = cache.reuse_graph(graph, weights)
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
