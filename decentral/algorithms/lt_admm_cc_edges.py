@@ -46,7 +46,7 @@ class State:
     memory: Memory | None
 
 
-@dataclass(frozen=True)
+@dataclass
 class EdgeForm:
     """What forms A to D share, because they store the edge variables."""
 

@@ -108,7 +108,7 @@ class Sums:
     memory: Memory | None
 
 
-@dataclass(frozen=True)
+@dataclass
 class FormE:
     """Only the model is sent, and two sums replace an agent's edge variables."""
 

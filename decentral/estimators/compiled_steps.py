@@ -56,9 +56,18 @@ class CompiledSteps:
             entries = SPARSE_ROW * problem.d // problem.linear_samples.features
         self._steps_per_call = max(1, ENTRIES_PER_CALL // (estimator.batch * max(entries, SPARSE_ROW)))
         self._batches = np.minimum(problem.sizes, estimator.batch)
-        self._samples: dict[int, Array] = {}  # by the number of steps
+        self._divide(range(0))
         # A single estimate on a uniform batch of dense rows is one compiled call already.
         self.fewest_steps = 0 if is_sparse or self._sampling else 2
+
+    def _divide(self, steps: range) -> None:
+        """Divide the steps of a round into calls, each with its seed, its tag and its number of steps."""
+        self._steps = steps
+        self._samples: Array = len(steps) * self._batches
+        self._calls = []
+        for first in steps[:: self._steps_per_call]:
+            seed, _, tag = Key(self._seed, BATCH, 0, self._agents, first).constants
+            self._calls.append((seed, tag, min(self._steps_per_call, steps.stop - first)))
 
     def take(
         self,
@@ -81,10 +90,10 @@ class CompiledSteps:
         renews = self._renews_table and table is not None
         if correction is not None:
             correction = np.ascontiguousarray(correction)
+        if steps != self._steps:
+            self._divide(steps)
         with local_work:
-            for first in range(steps.start, steps.stop, self._steps_per_call):
-                seed, _, tag = Key(self._seed, BATCH, k, self._agents, first).constants
-                count = min(self._steps_per_call, steps.stop - first)
+            for seed, tag, count in self._calls:
                 kernels.steps.local_steps(
                     *problem.linear_samples,
                     problem.l2, problem.has_free_intercept, problem.l2_by_feature, problem.sample_weights,
@@ -93,6 +102,4 @@ class CompiledSteps:
                     table, mean, renews,
                     *self._sampling,
                 )  # fmt: skip
-        if len(steps) not in self._samples:
-            self._samples = {len(steps): len(steps) * self._batches}
-        return self._samples[len(steps)]
+        return self._samples

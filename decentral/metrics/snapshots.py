@@ -26,7 +26,7 @@ MOST = 32
 
 def room_for(entries: int) -> int:
     """Return how many arrays with so many entries are evaluated together."""
-    return int(np.clip(BUFFER // max(1, 8 * entries), 1, MOST))
+    return int(min(max(BUFFER // max(1, 8 * entries), 1), MOST))
 
 
 def saves_memory(problem: Problem, hood: Neighborhood) -> bool:
@@ -34,7 +34,7 @@ def saves_memory(problem: Problem, hood: Neighborhood) -> bool:
     return room_for(hood.graph.n_agents * problem.d) == 1 and not kind_of(problem).seeks_exact_optimum
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Snapshot:
     """The counters of this rank when an iterate was stored. `sums` are totals over its agents, by name."""
 

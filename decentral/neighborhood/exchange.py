@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from msgspec import Struct
 
 from decentral.compressors.base import PIECE
 from decentral.errors import TransportError
@@ -27,7 +28,7 @@ Steps = float | tuple[float, ...]
 References = Array | tuple[Array | None, ...] | None
 
 
-class StartedExchange(NamedTuple):
+class StartedExchange(Struct, frozen=True):
     """The result of `Neighborhood.start` and `Neighborhood.start_ahead`.
 
     Attributes:
@@ -227,7 +228,10 @@ class Exchanges(Traffic):
             onto = (None,) * len(messages)
         if not len(onto) == len(step) == len(messages):
             raise ValueError(f"{len(messages)} messages need as many references and steps")
-        return tuple(map(self._read, messages, received, onto, step, (then,) * len(messages)))
+        results = []
+        for i, message in enumerate(messages):
+            results.append(self._read(message, received[i], onto[i], step[i], then))
+        return tuple(results)
 
     def wait(self) -> None:
         """Wait until no message of this round is in flight. The exchanges and means must still be finished."""

@@ -145,8 +145,10 @@ def with_needed_form(e: Experiment, method: Any, graph: Graph) -> Any:
 
 def check_faults(e: Experiment, graph: Graph, placement: Array, ranks: int) -> None:
     """Every rank must keep an agent."""
+    if not e.faults:
+        return
     staying = ~np.isin(graph.ids, [agent for fault in e.faults for agent in fault.agents])
-    if e.faults and (idle := set(range(ranks)) - set(placement[staying].tolist())):
+    if idle := set(range(ranks)) - set(placement[staying].tolist()):
         raise ConfigError(f"[[faults]] leave rank {min(idle)} without an agent: start fewer ranks")
 
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any
 
@@ -19,14 +18,22 @@ class Overhead:
     def __init__(self, before: Mapping[str, float]):
         self.sent = {purpose: float(before.get(purpose, 0)) for purpose in PURPOSES}
 
-    @contextmanager
-    def counting(self, purpose: str) -> Iterator[None]:
-        """Attribute the collective calls of the block to a purpose. The innermost block decides."""
-        token = _account.set((self.sent, purpose))
-        try:
-            yield
-        finally:
-            _account.reset(token)
+    def counting(self, purpose: str) -> _Counting:
+        """Attribute the collective calls of a `with` block to a purpose. The innermost block decides."""
+        return _Counting(self.sent, purpose)
+
+
+class _Counting:
+    """Every row of the trace needs several of these, and `contextmanager` takes three times as long."""
+
+    def __init__(self, sent: dict[str, float], purpose: str):
+        self._account = sent, purpose
+
+    def __enter__(self) -> None:
+        self._token = _account.set(self._account)
+
+    def __exit__(self, *error: object) -> None:
+        _account.reset(self._token)
 
 
 def add(sent_bytes: float) -> None:

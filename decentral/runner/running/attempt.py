@@ -397,7 +397,7 @@ class Attempt:
         if k == self.setup.first + 1:
             self.course.set_scale(news.peak)
         rounds_per_beat = HEARTBEAT * self._beats.stretch / max(self._beats.pace or 0.0, 1e-9)
-        self._next_beat = k + int(np.clip(rounds_per_beat, stragglers.rounds, 10_000))
+        self._next_beat = k + int(min(max(rounds_per_beat, stragglers.rounds), 10_000))
         self._last_beat = Moment(k, self.seconds)
         # A pending row may end the run at its round, and then no later row counts.
         if not self.metrics.snapshots.pending and (training := self.training.take_rows(k)):
