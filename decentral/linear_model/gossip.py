@@ -1,9 +1,11 @@
-"""The configured run behind `fit`. It writes no file."""
+"""The configured run behind `fit`. It has no run folder."""
 
 from __future__ import annotations
 
 import signal
+import tempfile
 from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
@@ -62,13 +64,15 @@ def run(rows: Rows, keys: dict[str, Any], coordinates: AnyCoordinates, tolerance
     `keys` are further arguments of `configure`.
     """
     data = keys["data"] | {"X": rows.X, "y": rows.y, "sample_weight": rows.weights, "per_rank": True}
-    with scratch.in_memory():
+    with scratch.in_memory(), ExitStack() as cleanup:
         keys = keys | {
             "data": data,
             "target": {GRADIENT: max(tolerance**2, np.finfo(float).tiny)},
             "record": {"metrics": [GRADIENT], "final": "mean"},
             "rounds": "auto",
         }
+        if not isinstance(keys["graph"], str):
+            keys["out"] = on_each(ranks, lambda: cleanup.enter_context(_folder_for_graph()))
         experiment = on_each(ranks, lambda: _experiment(keys, rows, ranks))
         ended = run_for_fit(experiment, ranks, coordinates)
     if ended.signal == signal.SIGINT:  # The run has caught the signal, to end on all ranks together.
@@ -81,6 +85,17 @@ def run(rows: Rows, keys: dict[str, Any], coordinates: AnyCoordinates, tolerance
     mean = ranks.share(lambda: ended.mean)  # Each rank has rounded its own.
     rounds = sum(attempt.round or 0 for attempt in ended.attempts)  # max_rounds limits this sum.
     return Result(np.asarray(mean, np.float64).reshape(-1, coordinates.features), rounds)
+
+
+def _folder_for_graph() -> tempfile.TemporaryDirectory[str]:
+    """`configure` saves a graph object to a file, from which the run reads it."""
+    try:
+        return tempfile.TemporaryDirectory(prefix="decentral-fit-", ignore_cleanup_errors=True)
+    except OSError:
+        raise EstimatorError(
+            'graph is an object, which needs a temporary folder: set TMPDIR to a writable one, or give a name such as "ring" '
+            "or the path of a graph file"
+        ) from None
 
 
 def _experiment(keys: dict[str, Any], rows: Rows, ranks: Ranks) -> Experiment:

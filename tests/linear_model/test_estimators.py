@@ -37,12 +37,23 @@ def test_drawn_tables_in_their_own_units(seed):
     assert ours.n_iter_[0] < 1500
 
 
-def test_a_fit_prints_nothing_and_leaves_no_file(tmp_path, monkeypatch, capfd):
+@pytest.mark.parametrize(
+    "graph", ["ring", nx.wheel_graph(4), np.full((3, 3), 1 / 3)], ids=["name", "object", "weights"]
+)
+def test_a_fit_prints_nothing_and_leaves_no_file(graph, tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    LogisticRegression().fit(FRAME, LABELS)
+    LogisticRegression(graph=graph).fit(FRAME, LABELS)
     assert capfd.readouterr() == ("", "")
     assert not os.listdir(tmp_path)
+
+
+def test_without_a_temporary_folder_a_graph_must_be_a_name_or_a_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", "/no/such/folder")
+    with pytest.raises(ValueError, match="needs a temporary folder.*the path of a graph file"):
+        LogisticRegression(graph=nx.wheel_graph(4)).fit(X, LABELS)
+    nx.write_edgelist(nx.wheel_graph(4), tmp_path / "wheel.edges")
+    assert LogisticRegression(graph=str(tmp_path / "wheel.edges")).fit(X, LABELS).n_iter_[0] > 0
 
 
 def test_a_frame_with_text_and_categories():
