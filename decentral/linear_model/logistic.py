@@ -55,7 +55,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         allow: What the ranks may do although it is usually a mistake, as one name or a list. With "own_preprocessing",
             each rank may fit its own steps or center its own columns. With "shared_rows", the ranks' rows may overlap.
         graph: Any graph that `configure` accepts. A family without a size gets one agent for each rank, or four
-            agents in a single process.
+            agents in a single process. An object, unlike a name or a file, needs a writable temporary folder.
         algorithm: The name or the table of a method that converges to the optimum. The gradient estimator is
             SAGA unless the table names another. "newton" takes Newton-CG steps with an all-reduce for each pass over
             the rows. `graph`, `compressor` and `random_state` then have no effect.
