@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from itertools import combinations
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from decentral.report.drawing import cost_plots, heat_cells
 from decentral.report.drawing.figures import COLUMN, PAGE, Picture, blank, not_shown, styled, words_above
@@ -62,20 +62,31 @@ def grids_of(rows: Sequence[Row]) -> list[Grid]:
             label = labels.of(row, {key: value for key, value in group.own.items() if key not in keys})
             title = ", ".join(filter(None, [label, group.where]))
             grid = grids.setdefault((group.where, label), Grid(title, *keys, {}))
-            grid.rows[group.own[keys[0]], group.own[keys[1]]] = row
+            grid.rows[_value(group, keys[0]), _value(group, keys[1])] = row
     places = [row.group.where for row in rows]
     return [grids[key] for key in sorted(grids, key=lambda key: places.index(key[0]))]
 
 
 def _crossed_keys(rows: Sequence[Row]) -> tuple[str, str] | None:
     """Return two numeric keys of a method that vary independently. Step sizes and their factors are preferred."""
-    values = {key: [row.group.own[key] for row in rows] for key in rows[0].group.own if key.startswith("algorithm.")}
+    values = {
+        key: [_value(row.group, key) for row in rows] for key in rows[0].group.own if key.startswith("algorithm.")
+    }
     numeric = [key for key in values if all(type(value) in (int, float) for value in values[key])]
     numeric.sort(key=lambda key: (not _sets_a_step(key), not key.endswith(".step_size")))
     for x, y in combinations(numeric, 2):
         if len(set(zip(values[x], values[y], strict=True))) > max(len(set(values[x])), len(set(values[y]))):
             return x, y
     return None
+
+
+def _value(group: Group, key: str) -> Any:
+    """Return the value of a varied key of the method. config.toml omits a newer key while it has its default."""
+    method = group.middle.built_in_method
+    if group.own[key] is not None or method is None:
+        return group.own[key]
+    defaults = {f"algorithm.{field.name}": field.default for field in fields(method)}
+    return defaults.get(key)
 
 
 def _sets_a_step(key: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import fields
 from functools import cache
 from typing import Any
 
@@ -62,10 +61,6 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
     for key in dict.fromkeys(key for setting in settings for key in setting):
         default = 1.0 if is_factor(key) else _defaults().get(key)
         values = [setting.get(key, default) for setting in settings]
-        if key.startswith("algorithm."):
-            values = [
-                _left_out_number(run, key) if value is None else value for run, value in zip(runs, values, strict=True)
-            ]
         if _only_shapes_the_files(key) or all(value == values[0] for value in values):
             continue
         among: dict[Any, set[str]] = {}
@@ -83,17 +78,6 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
             if _count_distinct([*known, values]) > _count_distinct(known):
                 found[key] = values
     return found
-
-
-def _left_out_number(run: Run, key: str) -> float | None:
-    """Return the default of a key of the run's method if it is a number. config.toml omits that of a newer key."""
-    if run.built_in_method is None:
-        return None
-    defaults = {f"algorithm.{field.name}": field.default for field in fields(run.built_in_method) if field.init}
-    default = defaults.get(key)
-    if isinstance(default, int | float) and not isinstance(default, bool):
-        return default
-    return None
 
 
 def left_to_the_data(runs: Sequence[Run]) -> set[str]:
