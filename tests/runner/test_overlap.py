@@ -154,7 +154,7 @@ def test_the_thread_delivers_a_long_message_while_its_sender_computes(tmp_path, 
     hood = setup.hood
     x = np.arange(8.0)[:, None] + np.arange(300)
     sending = hood.start(hood.to_neighbors(algorithms.base.PLAIN, x[hood.agents], 0))
-    assert all(parcel.end > 50 for parcel in sending[1].parcels)
+    assert all(parcel.end > 50 for parcel in sending.exchange.parcels)
     if ranks.rank == 0:
         ranks.comm.Barrier()
     np.testing.assert_array_equal(hood.finish(sending), x[hood.known])
