@@ -61,9 +61,9 @@ def _progress() -> Iterator[Callable[[str], None]]:
 
 
 def report(options: Namespace) -> None:
-    from decentral.report import parse_target
+    from decentral.report import parse_target, report
     from decentral.report.folder import listed_files
-    from decentral.report.writing import CONTENTS, report
+    from decentral.report.writing import CONTENTS
 
     to = parse_target(options.to) if options.to else None
     formats = split_list(",".join(options.format or ["png"]))
