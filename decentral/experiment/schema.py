@@ -503,25 +503,14 @@ class Experiment(Top, frozen=True, dict=True):
 
     def method(self) -> tuple[Any, Any]:
         """Build (algorithm, estimator) from [algorithm]. Raises ConfigError for unknown names and parameters."""
-        if self._built_in_method is None:
-            return _build_method(self._method_table())
-        return _build_built_in_method(self._built_in_method)
-
-    def _method_table(self) -> dict[str, Any]:
         table = dict(self.algorithm)
         if self.label is not None:
             del table["label"]
         if FACTORS in table and not self._is_parameter(FACTORS):
             del table[FACTORS]
-        return table
-
-    @cached_property
-    def _built_in_method(self) -> str | None:
-        """`_method_table` as JSON, or None if it may name a user's class, whose file or instance can change."""
-        table = self._method_table()
         if any(":" in value for value in flat(table).values() if isinstance(value, str)):
-            return None
-        return json.dumps(table)
+            return _build_method(table)  # It may name a user's class, whose file or instance can change.
+        return _build_built_in_method(json.dumps(table))
 
 
 TOP_KEYS = tuple(key for key in Experiment.__struct_fields__ if key != "objective")
