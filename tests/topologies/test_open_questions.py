@@ -5,6 +5,7 @@ import pytest
 import decentral
 import topologies
 from decentral.errors import GraphError
+from decentral.preparation import cache
 
 pytestmark = pytest.mark.core
 
@@ -94,6 +95,7 @@ def test_a_run_that_began_with_a_doubtful_file_continues(text, edges, monkeypatc
     keys = {"graph": "g.csv", "algorithm": "d-psgd", "problem": "consensus"}
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(topologies, "build", topologies.build_despite_doubt)
+        earlier_release.setattr(cache, "_last", cache.Cache())  # It had its own process.
         decentral.run(keys | {"rounds": 5})
     continued = decentral.run(keys | {"rounds": 10}, resume=True)
     assert (continued.row["round"], continued.record["graph"]["edges"]) == (10, edges)
