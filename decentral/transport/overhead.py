@@ -24,7 +24,7 @@ class Overhead:
 
 
 class _Counting:
-    """Every row of the trace needs several of these, and `contextmanager` takes three times as long."""
+    """Every row of the trace needs several of these, and `contextmanager` is slower."""
 
     def __init__(self, sent: dict[str, float], purpose: str):
         self._account = sent, purpose
