@@ -21,6 +21,7 @@ from decentral.report.reading.tuned import how_tuned
 from decentral.storage.folder import write_text
 from decentral.study.grid import TUNED_KEYS, Study, tuned_case
 from decentral.study.moves import BATCH, STEP_SIZE
+from decentral.study.stored_work import WRITTEN_BY, keep_former_winners
 from decentral.study.trials import OTHER_SEEDS, Tuning
 from decentral.study.tuning import Progress, Search, prepare, run_trials, study_table
 
@@ -53,9 +54,9 @@ class TunedStudy:
         study = study_table([tuning for tuning in self.tunings if tuning not in self.refused])
         text = tomli_w.dumps(shared | {"study": study | {"seeds": self.seeds, "cases": cases}})
         file = first.folder / f"{study['name']}.toml"
-        write_text(
-            file, f"# The best of {first.trials} trials for each method in each setting, with new seeds.\n\n{text}"
-        )
+        header = f"# The best of {first.trials} trials for each method in each setting, with new seeds.\n"
+        keep_former_winners([file])
+        write_text(file, f"{header}{WRITTEN_BY}\n{text}")
         return file
 
     def _final(self, tuning: Tuning) -> Experiment:

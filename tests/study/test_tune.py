@@ -420,3 +420,15 @@ def test_a_best_value_at_the_end_of_its_range_gets_a_note(
 ) -> None:
     found = command("tune", config, "--trials", 8, "--workers", 1, "--vary", f"algorithm.step_size={values}")
     assert "step_size 0.3" in found.out and ("algorithm.step_size = 0.3 is at the end" in found.out) == said
+
+
+def test_a_tuned_study_keeps_the_winners_of_another_version(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    study = {"problem": "quadratic", "algorithm": "nids", "graph": "ring:4", "rounds": 50, "target": {"gap": 1e-4}}
+    study["study"] = {"seeds": 1}
+    decentral.run_study(study, trials=2, workers=1, quiet=True)
+    (file,) = Path("results").glob("*/study-tuned-*.toml")
+    file.write_text("# the former winners\n")
+    for _ in range(2):  # The second time, the file is this version's own.
+        decentral.run_study(study, trials=2, workers=1, quiet=True, resume=True)
+    assert [kept.read_text() for kept in Path("results").rglob(".outdated/*/*/*.toml")] == ["# the former winners\n"]
