@@ -28,7 +28,7 @@ from decentral.algorithms.abilities import (
     follow_step,
     nonsmooth_of,
 )
-from decentral.algorithms.base import compressor_of, open_choices, with_defaults
+from decentral.algorithms.base import compressor_of, open_choices, with_defaults, with_formulas
 from decentral.algorithms.checks import is_asynchronous
 from decentral.algorithms.choice import Choice
 from decentral.algorithms.run_length import UNLIMITED
@@ -108,7 +108,8 @@ class Setup:
             object.__setattr__(self, "start", np.zeros((self.hood.n, self.problem.d), self.hood.dtype))
         if self.facts is not None:
             method: Any = self.method
-            object.__setattr__(self, "method", with_defaults(replace(method, **open_choices(method)).tuned(self.facts)))
+            tuned = with_formulas(replace(method, **open_choices(method)), self.facts)
+            object.__setattr__(self, "method", with_defaults(tuned))
             object.__setattr__(self, "warnings", list(self.method.check(self.facts)))
 
     def amended(self, **fields: Any) -> Setup:

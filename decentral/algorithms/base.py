@@ -19,6 +19,7 @@ import numpy as np
 from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.family import is_built_in
 from decentral.compressors import Identity
+from decentral.errors import ConfigError
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import OptimizerRule
 from decentral.random import some_of
@@ -46,6 +47,8 @@ LOCAL_STEPS = (1, 2, 5, 10, 20, 50)
 """The values of ``local_steps`` that "auto" chooses from."""
 MOMENTA = (0.0, 0.4, 0.6, 0.8, 0.9, 0.95)
 """The values of ``momentum`` that "auto" chooses from."""
+SEARCHED = ("step_size", "relaxation", "mixing_step", "dual_step", "penalty", "reference_step")
+"""The fields that the search moves if they are "auto", the most influential first."""
 UNRELAXED = {"mixing_step": 1.0, "relaxation": 0.5}
 """The values of these fields above which a method is over-relaxed."""
 OVER_RELAXATION = 0.75
@@ -270,6 +273,8 @@ class Algorithm(Protocol):
     def tuned(self, facts: Facts) -> Algorithm:
         """Choose a value for each hyperparameter that is "auto". The step-size search starts from these values.
 
+        By default, only the fields that are searched get one. A method with another number on "auto" must set it here.
+
         Args:
             facts: The constants of the problem and the graph.
 
@@ -278,7 +283,7 @@ class Algorithm(Protocol):
         """
         method: Any = self
         other_steps = kept_share(method.compressor, facts) if hasattr(method, "compressor") else 0.5
-        names = [f.name for f in fields(method) if is_auto(method, f.name)]
+        names = [name for name in SEARCHED if is_auto(method, name)]
         values = {name: 0.3 * facts.step if name == "step_size" else other_steps for name in names}
         return replace(method, **values)  # type: ignore[no-any-return]
 
@@ -432,6 +437,23 @@ def departures(method: Any, *names: str) -> str:
 def departure_in(*names: str) -> Any:
     """Return a property for `Algorithm.departure`, which has the `departures` of the named fields."""
     return property(lambda method: departures(method, *names))
+
+
+def with_formulas(method: Any, facts: Facts) -> Any:
+    """Return the result of the method's `tuned`. Raise ConfigError if that has left a number on "auto"."""
+    tuned = method.tuned(facts)
+    for field in fields(tuned):
+        if is_auto(tuned, field.name) and _is_number(field.type):
+            raise ConfigError(
+                f'algorithm.{field.name} is "auto", but no formula of {type(method).__name__} sets it: '
+                f"give it a number, or set it in the method tuned(self, facts). Only {', '.join(SEARCHED)} are searched"
+            )
+    return tuned
+
+
+def _is_number(annotation: Any) -> bool:
+    """An annotation is text in a module that postpones them."""
+    return annotation in (Number, Count, float, int, "Number", "Count", "float", "int")
 
 
 def is_auto(method: Any, name: str) -> bool:

@@ -1,4 +1,4 @@
-"""The result of a strategy: values for the keys on "auto", or the reason why it has none."""
+"""The result of a search: values for the keys on "auto", or the reason why it has none."""
 
 from __future__ import annotations
 
@@ -16,19 +16,24 @@ class Candidate:
 
     Attributes:
         numbers: Values for the fields that are "auto". If it is empty, the default formulas of the method apply.
-        expected: The predicted rounds for the error to fall by a factor of 1e10, or None.
-        to_target: The predicted rounds to reach the target, or None.
-        is_rough: Whether the trials were too short to support these predictions, which then only rank candidates.
-        remark: Why the fallback of the plan has decided, or "".
+        expected: The rounds of their trial, scaled to an error reduction by a factor of 1e10, or None.
+        rounds: The same for the run's target.
+        is_rough: Whether no trial has reached the target with these values.
+        place: Where their trials ran, or "" for the place of the plan.
         derivation: How the numbers follow from the trials, or "" if a trial has run them.
     """
 
     numbers: dict[str, Any]
     expected: float | None = None
-    to_target: float | None = None
+    rounds: float | None = None
     is_rough: bool = False
-    remark: str = ""
+    place: str = ""
     derivation: str = ""
+
+    def slowed(self, numbers: dict[str, Any], slowdown: float, derivation: str) -> Candidate:
+        """Return other numbers that a formula has derived from these, and that need `slowdown` times the rounds."""
+        assert self.expected is not None and self.rounds is not None
+        return Candidate(numbers, slowdown * self.expected, slowdown * self.rounds, True, self.place, derivation)
 
 
 class NoValues(Enum):
@@ -36,8 +41,8 @@ class NoValues(Enum):
 
     NO_TRIALS = "the plan has no trials"
     AT_OPTIMUM = "zero is already the optimum"
+    TOO_COSTLY = "their rounds were too costly"
     DIVERGED = "nothing converged"
-    TOO_SHORT = "the trials were too short to tell"
 
 
 Result = Candidate | NoValues

@@ -25,9 +25,11 @@ from decentral.autotune.method import Method, method_of
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.plan import Plan, is_small, tuned_steps
 from decentral.autotune.space import Space
+from decentral.autotune.testbed import Subject
 from decentral.errors import ConfigError
 from decentral.estimators import SGD, Oracle
 from decentral.loop import Setup
+from decentral.neighborhood import InProcess
 from decentral.problems import Problem
 
 LEARNING_RATES = tuple(2.0**exponent for exponent in range(-12, 9))
@@ -95,6 +97,16 @@ def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
     if long == short:  # A round has so many local steps that longer trials would be expensive.
         scored_agents = 0
     return RATE_MARGIN * best_rate(downward_from(rate), (0.5,), long, scored_agents)
+
+
+@np.errstate(all="ignore")
+def search_alone(subject: Subject, plan: Plan) -> Result:
+    """Run `search` with all agents in this process."""
+    setup, facts = subject.setup, subject.facts
+    problem = subject.losses(np.arange(facts.agents), 1)
+    hood = InProcess(setup.graph, setup.weights)
+    alone = Setup(setup.method, hood, Oracle(problem, setup.oracle.estimator, hood.agents))
+    return search(alone, facts, Scorer(alone, facts, problem, trains_on_all=True), plan)
 
 
 def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:

@@ -19,8 +19,8 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, measured_error, modelled_choices, progress, workload
 from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.formulas import Formulas
+from decentral.autotune.meter import has_error_level
 from decentral.autotune.method import Method, method_of
-from decentral.autotune.plan import Goal
 from decentral.autotune.restarts import Ladder
 from decentral.autotune.safer import safer
 from decentral.autotune.searches import Searches
@@ -30,7 +30,7 @@ from decentral.estimators.oracle import Oracle
 from decentral.estimators.svrg import SVRG
 from decentral.experiment import Experiment, auto_rounds
 from decentral.experiment.written import origin_of
-from decentral.metrics.names import WORST
+from decentral.metrics.names import VANISHING
 from decentral.registry.sources import is_reference
 from decentral.storage.checkpoint import Checkpoint
 
@@ -203,7 +203,7 @@ class Draft(Choice):
             return
         began = time.perf_counter()
         values = modelled_choices.cheapest(self.searches, open_keys)
-        if values is None and self.searches.plan.goal is Goal.ROUNDS:
+        if values is None and self.searches.plan.counts_rounds:
             self._keep_default(
                 open_keys, "none of the values that were tried converges. decentral tune --vary compares more"
             )
@@ -243,6 +243,8 @@ class Draft(Choice):
         if found is NoValues.NO_TRIALS:
             return
         self.plan = searches.account(found)
+        if found is NoValues.TOO_COSTLY:
+            return
         if isinstance(found, NoValues):
             self.search_failed = True
             self.warnings.append(Notice.of(Topic.SPEED, _failure(self.method, bool(searches.experiment.target))))
@@ -352,32 +354,20 @@ class Draft(Choice):
         self.is_rough = candidate.is_rough
 
     def _report(self, seconds: float) -> None:
-        """Log the result of the search. Enter its forecast."""
+        """Log the result of the search. Enter the rounds of its best trial, if that has reached the target."""
         found = self.first
-        method = self.method
-        target = self.searches.experiment.target
-        run_rounds = self.searches.setup.rounds
+        e = self.searches.experiment
         done = f"step sizes chosen in {seconds:.1f} s"
-        if found.expected is None or self.facts.estimator == "sgd":
+        if found.rounds is None or (found.is_rough and self.searches.plan.rounds):
             log.info(f"{done}: they had the lowest error at the end of the trials")
             return
-        if found.is_rough or self.searches.experiment.factors:
+        if found.is_rough or e.factors:
             log.info(done)
             return
         goal = "an error reduction by a factor of 1e10"
-        rounds = found.expected
-        if found.to_target is not None:
-            metrics = [*target]
-            if method.floor:
-                metrics = [name for mean, worst in WORST.items() for name in (worst, mean) if name in target][:1]
-            goal = ", ".join(f"{name} = {target[name]:g}" for name in metrics)
-            rounds = found.to_target
-        if method.floor and run_rounds is not None and rounds >= run_rounds:
-            log.info(
-                f"{done}: {run_rounds:,} rounds are probably too few to reach {goal}, so they are chosen to come nearest to it"
-            )
-            return
-        self.forecast = f"{rounds:.0f} rounds for {goal}"
+        if has_error_level(e.target):
+            goal = ", ".join(f"{name} = {level:g}" for name, level in e.target.items() if name in VANISHING)
+        self.forecast = f"{found.rounds:.0f} rounds for {goal}"
         log.info(f"{done}: the search expects {self.forecast}")
 
     def _can_shrink(self, ladder: Ladder) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any
 
-from decentral.algorithms.base import is_auto
+from decentral.algorithms.base import is_auto, with_formulas
 from decentral.algorithms.facts import Facts
 from decentral.autotune.method import Method
 from decentral.experiment.published import capped, ceilings
@@ -37,7 +37,7 @@ class Formulas:
         """Return the method with their values, for gradient steps that are `scale` times as long as the usual ones."""
         facts = self.facts
         scaled = replace(facts, L=facts.L / scale, L_max=facts.L_max / scale, mu=facts.mu / scale)
-        return self.capped(self.method.tuned(scaled))
+        return self.capped(with_formulas(self.method, scaled))
 
     def capped(self, candidate: Method) -> Method:
         """Return a method that has values for the keys on "auto", with these lowered to their ceilings."""

@@ -11,7 +11,6 @@ from decentral.algorithms.cohorts import vector_price
 from decentral.autotune import compression
 from decentral.autotune.candidate import NoValues
 from decentral.autotune.method import method_of
-from decentral.autotune.plan import Goal
 from decentral.autotune.searches import Searches
 from decentral.compressors.auto import Auto
 from decentral.errors import ProblemError
@@ -54,9 +53,7 @@ def prices(searches: Searches) -> str:
 
 def _seconds(searches: Searches) -> float:
     """Return the modelled time of a whole run with the searched step sizes. COLLECTIVE."""
-    if searches.plan.goal is not Goal.ROUNDS:
-        return math.inf
-    found = searches.first()
+    found = searches.counted()
     if isinstance(found, NoValues) or found.expected is None:
         return math.inf
     time = searches.experiment.time
@@ -80,22 +77,8 @@ def _hardware(searches: Searches) -> Hardware:
 
 
 def best_compressor(searches: Searches) -> tuple[dict[str, Any], list[str]]:
-    """Measure the candidates for compressor "auto". Return the table of the best, and a report on all. COLLECTIVE."""
-    setup, facts, ranks = searches.setup, searches.facts, searches.ranks
-    method = method_of(setup)
-    tables, methods, excluded = compression.candidates(method, facts)
-    report = list(excluded)
-    if len(tables) == 1:
-        report.append("identity <- chosen, because all other candidates were skipped")
-        return dict(tables[0]), report
-    network = cast(Auto | Hardware, method.compressor)
+    """Compare the candidates for compressor "auto". Return the table of the best, and a report on all. COLLECTIVE."""
+    network = cast(Auto | Hardware, method_of(searches.setup).compressor)
     if searches.experiment.time.has_links and network == Auto():
         network = _hardware(searches)
-    with ranks.aborting(ProblemError):
-        predictions, caveat = compression.predict(setup, tables, methods, network, facts)
-    if caveat:
-        report.append(f"{caveat}; 8-bit quantization is assumed to need as many rounds as no compression")
-    best = ranks.share(lambda: compression.choose(predictions).table)
-    for prediction in predictions:
-        report.append(f"{prediction} <- chosen" if prediction.table == best else str(prediction))
-    return best, report
+    return compression.best_compressor(searches, network)

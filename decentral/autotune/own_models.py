@@ -31,6 +31,10 @@ from decentral.state import Agents, Array
 log = logs.Logger(__name__)
 LEARNED, FAR_BEHIND = 0.1, 0.5
 """The share by which the agents' loss must fall, and that by which it may exceed the best trial's after a third of the rounds."""
+GAIN = 0.03
+"""A trial wins if its score is lower than the best one by this share."""
+GROWTH = 10
+"""A trial has diverged if its loss has grown by this factor."""
 
 
 class Stage(IntEnum):
@@ -56,7 +60,7 @@ class Score:
     def clearly_beats(self, other: Score) -> bool:
         if self.stage is not other.stage:
             return self.stage < other.stage
-        return self.value < other.value - (1 - c.FIELD_GAIN) * abs(other.value)
+        return self.value < other.value - GAIN * abs(other.value)
 
 
 FAILED = Score(Stage.FAILED, math.inf)
@@ -137,7 +141,7 @@ class Scorer:
             return Score(Stage.ONLY_MEAN, loss)
         if loss < self._first_loss - LEARNED * abs(self._first_loss):
             return Score(Stage.LEARNED, loss, early)
-        if loss > c.GROWTH * max(abs(self._first_loss), 1.0):
+        if loss > GROWTH * max(abs(self._first_loss), 1.0):
             return FAILED
         return Score(Stage.ONLY_MEAN, self._loss(state, None))
 

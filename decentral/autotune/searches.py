@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, progress, strategies
+from decentral.autotune import climb, progress, search
 from decentral.autotune.candidate import Candidate, NoValues, Result
 from decentral.autotune.constants import MAX_DATA_ENTRIES
 from decentral.autotune.method import method_of
@@ -24,7 +24,6 @@ from decentral.autotune.plan import Place, Plan, make_plan
 from decentral.autotune.served import Service
 from decentral.autotune.surrogate import Losses
 from decentral.autotune.testbed import Subject
-from decentral.autotune.trial import gradient_counts
 from decentral.data.lazy import Rows
 from decentral.errors import DivergedError, ProblemError
 from decentral.experiment import Experiment
@@ -68,49 +67,44 @@ class Searches:
         setup = dataclasses.replace(self.setup, method=dataclasses.replace(method, **values))
         return dataclasses.replace(self, setup=setup)
 
-    @property
-    def has_floor(self) -> bool:
-        return bool(self.setup.method.floor) or self.facts.estimator == "sgd"
-
     def first(self) -> Result:
         """Return the step sizes of the first attempt, or the reason why the formulas stay. COLLECTIVE."""
         if self.plan.place is None:
             return NoValues.NO_TRIALS
         e, method = self.experiment, self.setup.method
-        # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
+        # The canonical form covers the content of users' files.
         table = json.loads(e.essence)["algorithm"]
         if e.factors:  # They act after the search, so one search serves them all.
             del table[FACTORS]
-        key = f"{method} {table} {self.facts.estimator} {e.target} {self.plan}"
-        if self.has_floor:
-            key += f" {self.setup.rounds}"
-        if e.published:
-            key += " published"
+        key = f"{method} {table} {self.setup.oracle.estimator} {vars(self.facts)} {e.target} {self.plan!r}"
         if self.plan.place is Place.RANKS:  # These trials depend on the seed and the starting points.
             key += e.essence
-        elif e.x0 != "zero":
-            key += repr(self.facts.compression_error)
         if key not in self.cache:
             self.cache[key] = self._search()
         found: Result = self.cache[key]
         return found
 
+    def counted(self) -> Result:
+        """Return the result of `first` if its trials count the rounds of the run. COLLECTIVE."""
+        return self.first() if self.plan.counts_rounds else NoValues.NO_TRIALS
+
     def account(self, found: Result) -> str:
         """Return the plan in a line, with what became of it."""
         if isinstance(found, NoValues) and found is not NoValues.NO_TRIALS:
             return f"{self.plan}; {found.value}, so the formulas stayed"
-        if isinstance(found, Candidate) and found.remark:
-            return f"{self.plan}; {found.remark}"
+        if isinstance(found, Candidate) and found.place == Place.PROBLEM.value and self.plan.may_check:
+            return f"{self.plan}; the last trials ran {found.place}"
         return str(self.plan)
 
     def origins(self, found: Candidate) -> dict[str, Origin]:
         """Return the origin of each value of `first` that its trials have varied. The others follow from the formulas."""
         plan = self.plan
-        if found.remark and plan.fallback:
-            plan = plan.fallback
-        origin = Origin(Source.SEARCH, plan.summary)
+        if plan.place is None:
+            return {}
+        trials = f"trials {found.place or plan.place.value}"
+        origin = Origin(Source.SEARCH, trials)
         if found.derivation:
-            origin = Origin(Source.DERIVED, f"from {plan.summary}, {found.derivation}")
+            origin = Origin(Source.DERIVED, f"from {trials}, {found.derivation}")
         return dict.fromkeys(plan.keys, origin)
 
     def _search(self) -> Result:
@@ -122,7 +116,8 @@ class Searches:
                 return climb.search(self.setup, self.facts, scorer, self.plan)
 
         def as_plain_data(losses: Losses) -> Any:
-            found = strategies.search(Subject(self.setup, self.facts, losses, self.experiment.target), self.plan)
+            subject = Subject(self.setup, self.facts, losses, self.experiment.target)
+            found = climb.search_alone(subject, self.plan) if self.plan.trials else search.search(subject, self.plan)
             if isinstance(found, NoValues):
                 return found.value
             return astuple(found)
@@ -149,7 +144,7 @@ class Searches:
         If each agent has its own data file, or a large file is mapped, the other ranks compute their agents' gradients for rank 0.
         """
         if self._is_mapped_and_large():
-            mapped = Service(self.setup, self.ranks, self.losses, gradient_counts)
+            mapped = Service(self.setup, self.ranks, self.losses)
 
             def losses(agents: Array, every: int) -> Problem:
                 return mapped.losses(agents, every) if every == 1 else self.losses(agents, every)
@@ -157,13 +152,13 @@ class Searches:
             return mapped.run(lambda _: search(losses))
         if self.setup.data is None or self.setup.data.shares is None:
             return self.ranks.share(lambda: search(self.losses))
-        service = Service(self.setup, self.ranks, self.losses, gradient_counts)
+        service = Service(self.setup, self.ranks, self.losses)
         return service.run(search)
 
     def _is_mapped_and_large(self) -> bool:
         """Whether rank 0 should read only the subsample for the surrogate. Only full gradients are served."""
         data = self.setup.data
-        if self.facts.stochastic and self.plan.place is Place.ONE_PROCESS:
+        if self.plan.place is Place.PROBLEM or self.plan.may_check:
             return False
         if self.ranks.size == 1 or data is None or data.shares or self.setup.problem.nonsmooth_term:
             return False

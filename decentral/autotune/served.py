@@ -16,15 +16,12 @@ import numpy as np
 
 from decentral.autotune.surrogate import Losses
 from decentral.errors import DecentralError, ProblemError
-from decentral.estimators import Oracle
-from decentral.estimators.sgd import Full
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem
 from decentral.state import Agents, Array
 from decentral.transport import collectives
 
-Counter = Callable[[Problem], dict[str, float]]
 HEADER = 2
 """The entries of a row before its point: the request, and the subsampling stride."""
 
@@ -40,12 +37,11 @@ class Service:
         setup: The setup of this rank.
         ranks: All ranks of the run.
         losses: Builds the losses of this rank's agents.
-        count: Counts the work of a full gradient, see `trial.gradient_counts`.
     """
 
-    def __init__(self, setup: Setup, ranks: Ranks, losses: Losses, count: Counter):
+    def __init__(self, setup: Setup, ranks: Ranks, losses: Losses):
         assert setup.placement is not None
-        self.setup, self.ranks, self.own_losses, self.count = setup, ranks, losses, count
+        self.setup, self.ranks, self.own_losses = setup, ranks, losses
         self.own, self.agents, self.d = setup.hood.agents, setup.graph.n_agents, setup.problem.d
         self.order = np.argsort(setup.placement, kind="stable")
         self.counts = np.bincount(setup.placement, minlength=ranks.size)
@@ -120,37 +116,26 @@ class Service:
                 [problem] if problem.n == 1 else [self.own_losses(i, every) for i in self.own[:, None]]
             )
         return {
-            int(agent): {
-                "size": int(single.sizes[0]),
-                "constants": [float(values[0]) for values in single.constants()],
-                "work": {name: float(count) for name, count in self.count(single).items()},
-            }
+            int(agent): {"size": int(single.sizes[0]), "constants": [float(values[0]) for values in single.constants()]}
             for agent, single in zip(self.own, self.singles[every], strict=True)
         }
 
 
 class Served:
-    """A proxy on rank 0 for the losses of all agents. It has the part of `Problem` that searches and methods use."""
+    """A proxy on rank 0 for the losses of all agents. It has the part of `Problem` from which the surrogate is fitted."""
 
-    device, public = None, None
+    device = None
 
     def __init__(self, service: Service, every: int, agents: list[dict[str, Any]]):
         self.service, self.every, self.n, self.d = service, every, len(agents), service.d
         self.sizes = np.array([agent["size"] for agent in agents])
-        self.work = {name: sum(agent["work"].get(name, 0.0) for agent in agents) for a in agents for name in a["work"]}
         self._constants = tuple(np.array([agent["constants"] for agent in agents]).T)
         own = service.problems[every]
-        self.start = own.start
         self.mean_size = getattr(own, "mean_size", None)
         self._shares = np.ones(self.n)  # of the agents in `loss_sums`
-        if hasattr(own, "layers"):
-            self.layers = own.layers
 
     def constants(self) -> tuple[Array, ...]:
         return self._constants
-
-    def counts(self, x: Array) -> Array:
-        return self.sizes[:, None].astype(x.dtype)
 
     def estimate(self, x: Agents) -> Agents:
         """The full gradients."""
@@ -170,26 +155,3 @@ class Served:
         total = self.sizes.sum(keepdims=True)
         self._shares = self.sizes / total
         self.sizes = total
-
-
-class ServedOracle(Oracle):
-    """The full gradients of `Served` losses. It counts its calls."""
-
-    calls = 0
-
-    def __init__(self, problem: Any, agents: Array):
-        super().__init__(problem, Full(), agents)
-
-    def begin_trial(self, seed: int) -> None:
-        self.seed, self.calls = seed, 0
-
-    def begin(self, memory: Any, x: Agents, k: int, who: Array | None = None) -> None:
-        self.who = None if who is None or who.all() else who
-
-    def __call__(self, memory: Any, x: Agents, k: int, t: int = 0) -> Agents:
-        self.calls += 1
-        who = np.ones(self.problem.n, bool) if self.who is None else self.who
-        points = np.zeros((len(who), x.shape[1]))
-        points[who] = x
-        self.evaluations[who] += self.problem.sizes[who]
-        return self.problem.estimate(points)[who]

@@ -11,28 +11,34 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
 
+import numpy as np
+
 from decentral.algorithms.amplifiers import NEGLIGIBLE_VARIANCE, REFERENCE, STEP
-from decentral.algorithms.base import compressor_of, is_auto
-from decentral.autotune import constants as c
+from decentral.algorithms.base import SEARCHED, compressor_of, is_auto
 from decentral.autotune.compass import Values
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method
 from decentral.autotune.safer import safer
 from decentral.errors import DecentralError
+from decentral.random import Key, Purpose
 
 CEILING_OVERSHOOT = 1.4
 """A move that exceeds a ceiling by at most this factor is clipped to it. Being below √2, it rejects moves up from a ceiling."""
+UNIT = 0.95
+"""The default of `Space.unit`. Twice as much stays below 2/L, the stability limit of many methods."""
+REFERENCE_LIMIT = 1.25
+"""The limit of λ in the update u ← u + λ C(v − u) of a reference, as a multiple of the best λ. At 2, u no longer tracks v."""
 STEPS_BACK = 5
 """How many safer values a search tries before it gives up."""
 
 
 def is_nearly_exact(method: Method, d: int) -> bool:
-    """Whether a method compresses so finely that its trials can send whole vectors, which is faster."""
+    """Whether a method compresses so finely that it needs the step sizes of whole vectors."""
     return 0 < (compressor_of(method).omega(d) or 0) <= NEGLIGIBLE_VARIANCE and not method.floor
 
 
 def is_compressed(method: Method, d: int) -> bool:
-    """Whether the trials of a method compress their messages."""
+    """Whether compression affects the step sizes of a method."""
     return compressor_of(method).name != "identity" and not is_nearly_exact(method, d)
 
 
@@ -41,7 +47,22 @@ def open_keys(method: Method, d: int) -> tuple[str, ...]:
     unused = method.unused_keys()
     if hasattr(method, "compressor") and not is_compressed(method, d):
         unused = [*unused, REFERENCE]
-    return tuple(name for name in (STEP, *c.FIELDS) if is_auto(method, name) and name not in unused)
+    return tuple(name for name in SEARCHED if is_auto(method, name) and name not in unused)
+
+
+def max_reference_step(method: Method, d: int) -> float:
+    """The largest `reference_step` to try.
+
+    Trials may not reveal a value that is too large: if a message has few entries, the instability takes many rounds to show.
+    The best one is v·C(v) / ‖C(v)‖² on random rows, which is 1/(1 + ω) for an unbiased compressor.
+    """
+    compressor = compressor_of(method)
+    if not is_auto(method, REFERENCE) or not compressor.relative:
+        return math.inf
+    key = Key(0, Purpose.TEST, 3, np.arange(max(4, 30_000 // d)))
+    v = Key(0, Purpose.TEST, 5, key.ids).normal(d)
+    q = compressor.decode(compressor.encode(v, key), d, v.dtype)
+    return REFERENCE_LIMIT * float(np.vdot(v, q) / np.vdot(q, q))
 
 
 @dataclass(frozen=True)
@@ -49,22 +70,28 @@ class Space:
     """The points of a search, and the methods that they stand for.
 
     Attributes:
+        varied: The keys that may move. The others on "auto" follow the formulas.
         max_reference_step: The largest `reference_step` that is tried.
         unit: The multiple of the formulas' step size at scale 1.
     """
 
     formulas: Formulas
+    varied: tuple[str, ...] = SEARCHED
     max_reference_step: float = math.inf
-    unit: float = c.FIRST_SCALE
+    unit: float = UNIT
 
     @property
     def method(self) -> Method:
         return self.formulas.method
 
     @cached_property
+    def keys(self) -> tuple[str, ...]:
+        return tuple(name for name in open_keys(self.method, self.formulas.facts.d) if name in self.varied)
+
+    @cached_property
     def fields(self) -> list[str]:
         """The coordinates besides the scale."""
-        return [name for name in open_keys(self.method, self.formulas.facts.d) if name != STEP]
+        return [name for name in self.keys if name != STEP]
 
     @property
     def origin(self) -> dict[str, float]:
@@ -89,7 +116,7 @@ class Space:
             method = self.method_at(point)
         except (DecentralError, ArithmeticError, ValueError):
             return None
-        if getattr(method, REFERENCE, 0.0) > self.max_reference_step:
+        if REFERENCE in self.fields and method.reference_step > self.max_reference_step:
             return None
         return method
 
@@ -107,7 +134,7 @@ class Space:
         """Yield a point, and then ever safer ones."""
         yield point
         method = self.method_at(point)
-        values = {name: getattr(method, name) for name in (STEP, *c.FIELDS) if is_auto(self.method, name)}
+        values = {name: getattr(method, name) for name in SEARCHED if is_auto(self.method, name)}
         for n in range(1, STEPS_BACK + 1):
             smaller = safer(self.method, self.formulas.facts, values, n)
             if smaller is None:
@@ -116,8 +143,18 @@ class Space:
             scale = point[STEP]
             if STEP in values:
                 scale *= wanted[STEP] / values[STEP]
-            usual = self.formulas.tuned(self.unit * scale)
-            yield {STEP: scale} | {name: wanted[name] / getattr(usual, name) for name in self.fields}
+            yield self._point_at(scale, wanted)
+
+    def point_of(self, values: Values) -> Values:
+        """Return the point of these values for the keys on "auto"."""
+        scale = 1.0
+        if STEP in self.keys:
+            scale = values[STEP] / self.method_at(self.origin).step_size
+        return self._point_at(scale, values)
+
+    def _point_at(self, scale: float, values: Values) -> Values:
+        usual = self.formulas.tuned(self.unit * scale)
+        return {STEP: scale} | {name: values[name] / getattr(usual, name) for name in self.fields}
 
     def _uncapped(self, point: Values) -> Method:
         method = self.formulas.tuned(self.unit * point[STEP])

@@ -47,13 +47,30 @@ class Curvature(NamedTuple):
     mu: float
 
 
-class ExactOracle:
-    """Base of small problems that are their own oracle, with full gradients."""
+class Quadratics:
+    """The losses (1) of all agents. They are their own oracle, with full gradients.
 
-    who: Array | None = None
+    Attributes:
+        L: The largest curvature of any f_i.
+        captured: The fraction of the heterogeneity Σ ‖∇f_i − ∇F‖² that lies in the span of V.
+    """
 
-    def estimate(self, x: Agents) -> Agents:
-        raise NotImplementedError
+    def __init__(self, B: Array, c: Array, V: Array, m: float, captured: float = 1.0):
+        self.n, self.d, self.rank, self.captured = len(B), V.shape[1], len(V), captured
+        self.problem, self.evaluations = self, np.zeros(len(B))  # the attributes of an oracle
+        self.who: Array | None = None
+        self.L = float(np.linalg.eigvalsh(B)[:, -1].max())
+        values, modes = np.linalg.eigh(B.mean(axis=0))
+        self.modes, self.curvatures = modes.T @ V, np.maximum(np.append(values, m), 1e-12 * self.L)
+        self.linear = c.mean(axis=0) @ modes
+        self.optimum = np.where(values > 1e-9 * self.L, self.linear / self.curvatures[:-1], 0.0) @ self.modes
+        self.full_rank = len(V) == self.d  # then y = x saves the rotations
+        if self.full_rank:
+            B, c, V, m = V.T @ B @ V, c @ V, np.eye(self.d), 0.0
+        self.B, self.c, self.V, self.m = B - m * np.eye(len(V)), c, V, m  # the quadratic form is y·B_i y + m ‖x‖²
+        self._rows, self._ends = self.B.reshape(-1, len(V)), np.arange(self.n + 1) * len(V)
+        self._Vt = np.ascontiguousarray(V.T)
+        self._spectra: Any = None
 
     def init(self, x: Agents) -> None:
         return None
@@ -68,36 +85,6 @@ class ExactOracle:
         rows[self.who] = x
         return self.estimate(rows)[self.who]
 
-
-class Quadratics(ExactOracle):
-    """The losses (1) of all agents.
-
-    Attributes:
-        L: The largest curvature of any f_i.
-        captured: The fraction of the heterogeneity Σ ‖∇f_i − ∇F‖² that lies in the span of V.
-        leak: The approximate ‖∇F(x̄)‖² that remains per unit of (1/N) Σ ‖x_i − x̄‖², because the agents' Hessians differ.
-    """
-
-    def __init__(self, B: Array, c: Array, V: Array, m: float, captured: float = 1.0):
-        self.n, self.d, self.captured = len(B), V.shape[1], captured
-        self.problem, self.evaluations, self.calls = self, np.zeros(len(B)), 0  # the attributes of an oracle
-        self.L = float(np.linalg.eigvalsh(B)[:, -1].max())
-        values, modes = np.linalg.eigh(B.mean(axis=0))
-        self.modes, self.curvatures = modes.T @ V, np.maximum(np.append(values, m), 1e-12 * self.L)
-        self.linear = c.mean(axis=0) @ modes
-        self.optimum = np.where(values > 1e-9 * self.L, self.linear / self.curvatures[:-1], 0.0) @ self.modes
-        self.leak = float(np.square(B - B.mean(axis=0)).sum()) / (self.n**2 * len(V))
-        self.full_rank = len(V) == self.d  # then y = x saves the rotations
-        if self.full_rank:
-            B, c, V, m = V.T @ B @ V, c @ V, np.eye(self.d), 0.0
-        self.B, self.c, self.V, self.m = B - m * np.eye(len(V)), c, V, m  # the quadratic form is y·B_i y + m ‖x‖²
-        self._rows, self._ends = self.B.reshape(-1, len(V)), np.arange(self.n + 1) * len(V)
-        self._Vt = np.ascontiguousarray(V.T)
-        self._spectra: Any = None
-
-    def begin_trial(self, seed: int) -> None:
-        self.calls = 0
-
     def constants(self) -> tuple[Array, Array, Array]:
         """See `Problem`."""
         if self._spectra is None:
@@ -109,7 +96,6 @@ class Quadratics(ExactOracle):
         return np.ones((self.n, 1))
 
     def estimate(self, x: Agents) -> Agents:
-        self.calls += 1
         y = x if self.full_rank else x @ self._Vt
         if kernels.c is None:
             g = np.matmul(self.B, y[:, :, None])[:, :, 0]
@@ -140,16 +126,9 @@ class Quadratics(ExactOracle):
         errors = np.exp(-2 * np.outer(times, self.curvatures)) @ self.error_parts(np.zeros(self.d), metric)
         return float(times[errors <= level].min(initial=times[-1]))
 
-    def worst_errors(self, x: Agents, metric: str) -> tuple[float, float]:
-        """Return the largest error among the rows of x, and the same after shifting their mean to the optimum."""
-        weights = self.curvatures / 2 if metric == "gap" else self.curvatures**2
-
-        def largest(v: Agents) -> float:
-            squares = np.square(v @ self.modes.T)
-            rest = 0.0 if self.full_rank else np.maximum(np.einsum("nd,nd->n", v, v) - squares.sum(axis=1), 0.0)
-            return float((squares @ weights[:-1] + weights[-1] * rest).max())
-
-        return largest(x - self.optimum), largest(x - x.mean(axis=0))
+    def loss_sums(self, points: Array) -> Array:
+        """See `Problem`. The least loss is zero."""
+        return np.array([self.n * self.error_parts(point, "gap").sum() for point in points])
 
 
 def unit(v: Array) -> Array:
@@ -289,7 +268,8 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
         values, vectors = np.linalg.eigh(X @ X.T)
         X = vectors * np.sqrt(np.maximum(values, 0.0))
     else:
-        Q = Key(0, Purpose.TEST, 4, np.arange(max(MIN_COLUMNS, WIDTH * columns // facts.d))).uniform(columns).T - 0.5
+        kept = max(MIN_COLUMNS, WIDTH * columns // facts.d)
+        Q = Key(0, Purpose.TEST, 4, np.arange(kept)).uniform(X.shape[1]).T - 0.5
         Q = X.T @ np.linalg.qr(X @ (X.T @ (X @ Q)))[0]
         values, vectors = np.linalg.eigh(Q.T @ Q)
         X = X @ Q @ (vectors / np.sqrt(np.maximum(values, 1e-12 * values[-1])))

@@ -40,7 +40,16 @@ from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import checks, communication, extrapolation, objective, preconditioning, same_code, sites
+from decentral.preparation import (
+    checks,
+    communication,
+    extrapolation,
+    inputs,
+    objective,
+    preconditioning,
+    same_code,
+    sites,
+)
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.graph_migration import StoredGraph
 from decentral.preparation.losses import Losses, of_rank
@@ -402,7 +411,10 @@ def _search_results(e: Experiment, method: Any, cache: Cache, searches: dict[str
     """Return the dictionary that keeps the results of this run's step-size searches."""
     if searches is None:
         searches = {}
-    results: dict[str, Any] = cache.setdefault("searches", searches)
+    results = searches
+    has_own_code = any(key.startswith("algorithm") for key in inputs.references(e))
+    if not has_own_code:  # It may have changed since the last run.
+        results = cache.setdefault("searches", searches)
     if not e.network.delivers_all(method):  # The cache is shared by runs on other networks.
         results = results.setdefault(repr(e.network), {})
     return results

@@ -533,6 +533,6 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
         method, _ = e.method()
         choices = open_choices(method)
         plan = make_plan(prepared.amended(method=with_fields(method, **choices)), prepared.facts, e.target)
-        seconds += (plan.seconds + pace * plan.trials * plan.rounds) * (1 + 2 * len(choices))
+        seconds += (plan.seconds / 2 + pace * plan.trials * plan.rounds) * (1 + 2 * len(choices))
     # the first message of some methods is longer than the others
     return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (last - ran))

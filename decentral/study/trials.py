@@ -25,9 +25,8 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from decentral.algorithms.base import freedoms
+from decentral.algorithms.base import SEARCHED, freedoms
 from decentral.autotune import compass
-from decentral.autotune.constants import FIELDS
 from decentral.autotune.safer import safer
 from decentral.errors import ConfigError, DecentralError, FormatError, need
 from decentral.experiment import Experiment, parse
@@ -285,7 +284,7 @@ class Tuning:
 
     def _searched_values(self, prepared: Setup) -> dict[str, Any]:
         """Return the initial value of each key that the search moves."""
-        names = ["step_size", *(name for name in FIELDS if self.base.algorithm.get(name) == "auto")]
+        names = ["step_size", *(name for name in SEARCHED[1:] if self.base.algorithm.get(name) == "auto")]
         if self.base.published and not prepared.method.relaxed:
             names = [name for name in names if name != "relaxation"]
         steps = {f"algorithm.{name}": prepared.parameters.get(name) for name in names}
@@ -628,7 +627,7 @@ class Tuning:
     def _safer_values(self) -> Iterator[dict[str, float]]:
         """Yield the searched values of the first trial after each step back."""
         first = self.done()[0]["steps"]
-        paths = {name: f"algorithm.{name}" for name in ("step_size", *FIELDS)}
+        paths = {name: f"algorithm.{name}" for name in SEARCHED}
         failed = {name: float(first[path]) for name, path in paths.items() if path in first}
         e = replace(self.configured({"set": first}), device="cpu")
         prepared = setup(e, ranks=Ranks(), optimum=False, formulas=True)

@@ -7,7 +7,6 @@ whose folder is locked. Workers on other machines and in other jobs can therefor
 from __future__ import annotations
 
 import ctypes
-import dataclasses
 import gc
 import multiprocessing
 import os
@@ -15,7 +14,7 @@ import shutil
 import signal
 import sys
 import time
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
@@ -34,13 +33,11 @@ from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.driver import run_as_requested
-from decentral.runner.resuming.changed_inputs import family
 from decentral.runner.resuming.checkpoint_choice import Request
 from decentral.runner.resuming.replacement import folder_in_use, record_failure, set_aside_if_outdated
 from decentral.runner.resuming.resume import OUTDATED, done
-from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import busy, now
-from decentral.storage.records import DONE, read_run_record, read_settings
+from decentral.storage.records import DONE, read_run_record
 
 log = logs.Logger(__name__, stderr=True)
 LOOK = 0.25
@@ -77,7 +74,6 @@ def work_off(
     with logs.listening(mute=part[0] > 0):
         _set_aside_outdated(runs, resume)
     begun = now()
-    relatives = _relatives(runs, resume)
     workers = min(workers, len(runs))
     current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
     stopped: list[int] = []
@@ -88,7 +84,7 @@ def work_off(
         order = [*range(first, len(runs)), *range(first)]
         # A worker that dies while it starts fails an open run. Otherwise it would be replaced without end.
         current_run[w] = next((i for i in order if i in left), LEFT)
-        return worker(_work, order, runs, relatives, current_run, w, begun, place=(w, workers))
+        return worker(_work, order, runs, current_run, w, begun, place=(w, workers))
 
     def stop(number: int, frame: Any) -> None:
         stopped.append(number)
@@ -185,38 +181,15 @@ def record_error(e: Experiment, error: BaseException, begun: str) -> None:
         record_failure(e, import_failure(error, ""))
 
 
-def continued(
-    e: Experiment, try_remedies: bool = True, relatives: Sequence[Path] | None = None, quick_seconds: float = 0.0
-) -> runner.Outcome:
-    """Run an experiment in this process, from its own last checkpoint or that of one of its `relatives`, if it can be used.
+def continued(e: Experiment, try_remedies: bool = True, quick_seconds: float = 0.0) -> runner.Outcome:
+    """Run an experiment in this process, from its own last checkpoint if it has one.
+
+    That of another run may have other automatic values, so the result would depend on what the folder holds.
 
     Raises ConfigError if the run has checkpoints and none of them can be used.
     """
-    request = Request(resume=True, relatives=relatives, quick_seconds=quick_seconds)
-    try:
-        return run_as_requested(e, request, runner.Silent(), Ranks(), try_remedies)
-    except ConfigError:
-        if checkpoints(folder_in_use(e)) or relatives == []:
-            raise
-    # The checkpoints of other runs may not fit.
-    return run_as_requested(e, dataclasses.replace(request, relatives=[]), runner.Silent(), Ranks(), try_remedies)
-
-
-def _relatives(runs: Sequence[Experiment], resume: bool) -> list[list[Path]]:
-    """Return for each run the other folders, stored or planned, whose checkpoints it may be able to continue."""
-    examples = {(e.out, e.name, e.algorithm["name"]): e for e in runs}  # A run has the roles of its method.
-    planned = {e.folder: e.settings for e in runs}
-    families: defaultdict[tuple[str, str], list[Path]] = defaultdict(list)
-    for out in {e.out for e in runs}:
-        stored = {path.parent for path in Path(out).glob("*/checkpoint")}
-        foreign = {folder for folder in stored if not resume and _is_of_other_version(folder)}
-        known = planned | {folder: read_settings(folder) for folder in stored - planned.keys() - foreign}
-        for folder, settings in known.items():
-            if folder in foreign:
-                continue
-            if e := examples.get((str(folder.parent), settings.get("name", ""), settings.get("algorithm.name"))):
-                families[e.name, family(e, settings)].append(folder)
-    return [[folder for folder in families[e.name, family(e, planned[e.folder])] if folder != e.folder] for e in runs]
+    request = Request(resume=True, continues_others=False, quick_seconds=quick_seconds)
+    return run_as_requested(e, request, runner.Silent(), Ranks(), try_remedies)
 
 
 @contextmanager
@@ -270,9 +243,7 @@ def _use_one_thread() -> None:
     os.waitpid(child, 0)
 
 
-def _work(
-    order: Sequence[int], runs: Sequence[Experiment], relatives: list[list[Path]], current_run: Any, w: int, begun: str
-) -> None:
+def _work(order: Sequence[int], runs: Sequence[Experiment], current_run: Any, w: int, begun: str) -> None:
     """Execute the unfinished runs in this order while the parent lives. `current_run[w]` tells it which run is active."""
     parent = os.getppid()
     try:
@@ -281,16 +252,16 @@ def _work(
                 return
             current_run[w] = i
             if not over(runs[i], begun) and not busy(runs[i].folder):
-                _execute(runs[i], relatives[i], begun)
+                _execute(runs[i], begun)
     finally:
         current_run[w] = LEFT
 
 
-def _execute(e: Experiment, relatives: list[Path], begun: str) -> None:
+def _execute(e: Experiment, begun: str) -> None:
     try:
         if e.contents and replace(e).digest != e.digest:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
-        outcome = continued(e, relatives=relatives, quick_seconds=QUICK)
+        outcome = continued(e, quick_seconds=QUICK)
     except (Exception, SystemExit) as error:
         record_error(e, error, begun)
         return

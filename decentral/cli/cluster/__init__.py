@@ -1,8 +1,7 @@
 """`decentral check` on several ranks: one report on the hosts, the folders and the network, and a self-test.
 
 Latency is half of a round trip, and bandwidth is that of the slower direction. A host measures at most 12 internal and 12 external
-links. Without a configuration, the suggested compressor is for LT-ADMM-CC on a ring with the slowest link. That leaves out the time
-of gradients, so a real model gains less.
+links.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from msgspec.structs import replace
 
 from decentral import host, launcher, logs
 from decentral.cli import installation
-from decentral.cli.cluster import compressor, links, machines, transport
+from decentral.cli.cluster import configuration, links, machines, transport
 from decentral.cli.cluster.folders import Folder, report_folders
 from decentral.cli.cluster.report import Report, some
 from decentral.data import store
@@ -76,9 +75,7 @@ def check(ranks: Ranks, config: Path | None, overrides: list[str], graph: str | 
     with host.single_threaded():
         if experiment is not None:
             table = replace(experiment.transport, timeout=timeout)
-            compressor.report_configuration(report, ranks, replace(experiment, transport=table), measured)
-        elif ranks.rank == 0 and measured:
-            compressor.report_sizes(report, measured, threads)
+            configuration.report_configuration(report, ranks, replace(experiment, transport=table), measured)
         links.idle_barrier(ranks)
         _self_test(report, ranks, hosts)
     report.end()
@@ -125,7 +122,7 @@ def _folders(experiment: Experiment | None) -> list[Folder]:
     return [
         Folder("working dir", Path(), ""),
         Folder(
-            "results", Path((experiment or parse(compressor.REFERENCE)).out), "",
+            "results", Path(experiment.out if experiment else "results"), "",
             "Start in a writable folder, or set the configuration key `out` to a writable folder",
             needed=True,
         ),

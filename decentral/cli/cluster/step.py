@@ -8,7 +8,7 @@ from dataclasses import replace
 import numpy as np
 
 from decentral.algorithms.base import local_steps_of
-from decentral.autotune.compression import gradient_seconds
+from decentral.autotune.round_times import gradient_seconds
 from decentral.cli.cluster.links import Link
 from decentral.loop import Setup
 from decentral.state import Array

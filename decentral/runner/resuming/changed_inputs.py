@@ -49,12 +49,6 @@ def role_of(e: Experiment, key: str) -> Role | None:
     return e.roles.of(key)
 
 
-def family(e: Experiment, settings: Mapping[str, Any]) -> str:
-    """Return a text that is equal for settings whose runs may continue each other. They have the method of `e`."""
-    decisive = {key: value for key, value in with_objective(settings).items() if e.roles.of(key) is Role.FROM_THE_START}
-    return json.dumps(decisive, sort_keys=True)
-
-
 @dataclass
 class StoredRun:
     """A run folder, compared with the experiment `e`. Its files are read when they are needed."""

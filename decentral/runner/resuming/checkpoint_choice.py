@@ -7,7 +7,6 @@ stage of the set-up, so the driver loads each proposed checkpoint's problem befo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from glob import escape
@@ -47,7 +46,7 @@ class Request:
     """What the user has allowed a run to do with stored work.
 
     Attributes:
-        relatives: The other run folders that it may continue from. With None, these are all of the same name.
+        continues_others: Whether it may continue from the checkpoint of another run of the same name.
         may_keep_defaults: Whether it may be a stored run with former defaults, which has another folder.
         quick_seconds: A run in one process whose rounds take less writes no last checkpoint, unless it misses its target.
     """
@@ -55,7 +54,7 @@ class Request:
     force: bool = False
     resume: bool = False
     accept_changes: bool = False
-    relatives: Sequence[Path] | None = None
+    continues_others: bool = True
     may_keep_defaults: bool = False
     quick_seconds: float = 0.0
 
@@ -134,8 +133,8 @@ class Choice:
             raise ConfigError(
                 f"{e.folder} was stopped before its end: continue with --resume, or start over with --force"
             )
-        folders = request.relatives
-        if folders is None:
+        folders = []
+        if request.continues_others:
             folders = [path.parent for path in Path(e.out).glob(f"{escape(e.name)}-????????/checkpoint")]
         if not request.resume:  # Then only a stopped run is worth a warning.
             folders = [folder for folder in folders if not (folder / "final.npz").exists()]
