@@ -21,7 +21,7 @@ def record_commit(folder):
     if (ROOT / ".git").exists() and target.exists():
         try:
             commit = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, check=True).stdout
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             return
         target.unlink()  # it may be a hard link to the file in the clone
         target.write_bytes(commit)
@@ -39,11 +39,10 @@ class Sdist(sdist):
         record_commit(base_dir)
 
 
-REPORT = ["matplotlib>=3.8", "jinja2>=3.1"]
-DATA = ["scikit-learn>=1.4"]
+REPORT = ["matplotlib>=3.10.5", "jinja2>=3.1"]
+DATA = ["scikit-learn>=1.7.2"]
 MPI = ["mpi4py>=4.1"]
-# In older versions of PyTorch, a file can run code despite weights_only=True.
-TORCH = ["torch>=2.6", "greenlet>=3", "safetensors>=0.4.3"]
+TORCH = ["torch>=2.10", "greenlet>=3.2.4", "safetensors>=0.5"]
 TUNE = ["optuna>=4.0"]
 DOCS = ["mkdocs>=1.6,<2", "mkdocs-material>=9.6", "griffelib>=2"]
 TEST = [
@@ -54,7 +53,7 @@ TEST = [
     "mlflow-skinny>=3",
     "mypy>=1.10",
     "ruff>=0.6",
-    "scipy-stubs; python_version>='3.11'",
+    "scipy-stubs",
 ]
 
 setup(
@@ -66,7 +65,7 @@ setup(
     long_description_content_type="text/markdown",
     license="Apache-2.0",
     license_files=["LICENSE"],
-    python_requires=">=3.11",
+    python_requires=">=3.14",
     package_dir={
         "": "."
     },  # `pip install -e .` then adds this folder to the path, and Python finds the package from every folder
@@ -86,9 +85,9 @@ setup(
         "topologies": ["files/*"],
     },
     install_requires=[
-        "numpy>=1.26",
+        "numpy>=2.3.2",
         "networkx>=3.2",
-        "scipy>=1.12",
+        "scipy>=1.16.1",
         "msgspec>=0.22",
         "narwhals>=2.0",
         "rich>=13",
@@ -107,11 +106,11 @@ setup(
         "transformers": [*TORCH, "transformers>=5.27,<5.28", "accelerate>=1.16"],
         "accelerate": [*TORCH, "accelerate>=1.16"],
         "lightning": [*TORCH, "pytorch-lightning>=2.6"],
-        "gpu": ["cupy-cuda12x>=13.6"],  # for a CUDA 12 toolkit that is already installed
+        "gpu": ["cupy-cuda12x>=14"],  # for a CUDA 12 toolkit that is already installed
         "cuda12": ["cupy-cuda12x[ctk]>=14"],  # with NVRTC, cuBLAS and the headers
         "cuda13": ["cupy-cuda13x[ctk]>=14"],
         "tensorboard": ["tensorboard>=2.16"],
-        "fastest": ["cvxpy>=1.5"],
+        "fastest": ["cvxpy>=1.8"],
         "docs": DOCS,
         "test": [*TEST, *REPORT, *DATA, *TUNE, *DOCS],
         "dev": [*TEST, *REPORT, *DATA, *TUNE, *DOCS, *MPI],

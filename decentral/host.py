@@ -11,9 +11,8 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-K = TypeVar("K", bound=Hashable)
 GROUP, LIMITS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_MMAP_MAX = -1, -3, -4  # of glibc's malloc.h
 LARGE_MODEL = 8 << 20
@@ -63,7 +62,7 @@ def _tightest() -> tuple[float, int]:
             else:
                 limit, period = (group / "cpu.max").read_text().split()
             inode = group.stat().st_ino
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue  # no group, or the root
         if limit.isdecimal() and int(period) > 0:
             least = min(least, (int(limit) / int(period), inode))
@@ -115,7 +114,7 @@ def keep_freed_memory() -> bool:
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (AttributeError, OSError, TypeError):  # another C library
+    except AttributeError, OSError, TypeError:  # another C library
         return False
     return bool(mallopt(M_MMAP_MAX, 0) and mallopt(M_TRIM_THRESHOLD, -1))
 
@@ -174,7 +173,7 @@ def torch_threads(count: int | None = None) -> Iterator[None]:
         torch.set_num_threads(before)
 
 
-def ranks_by(values: Iterable[K]) -> dict[K, list[int]]:
+def ranks_by[K: Hashable](values: Iterable[K]) -> dict[K, list[int]]:
     """Group the ranks by a value of each, such as the name of its host, in the order of first appearance."""
     groups: dict[K, list[int]] = {}
     for rank, value in enumerate(values):

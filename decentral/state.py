@@ -43,7 +43,7 @@ def _hints(state: type) -> dict[str, Any]:
     """Return the field types of a state. Types that a user's module imports only for type checking are matched by name."""
     try:
         return get_type_hints(state, include_extras=True)
-    except (NameError, AttributeError, TypeError):
+    except NameError, AttributeError, TypeError:
         named = {
             f.name: re.findall(r"\w+", f.type) if isinstance(f.type, str) else [] for f in dataclasses.fields(state)
         }

@@ -4,7 +4,7 @@ channels:
   - conda-forge
   - nodefaults
 dependencies:
-  - python>=3.11
+  - python>=3.14
   - mpich # or openmpi, or impi_rt for Intel MPI
   - mpi4py
   - pip

@@ -15,10 +15,10 @@ torch=$(grep '^torch==' <<<"$pins")
 if [[ $(cat "$old/pins" 2>/dev/null) != "$pins" ]]; then
   rm -rf "$old"
   from_pypi=$(grep -vxF "$torch" <<<"$pins")
-  if ! { command -v micromamba && micromamba create -qy -p "$old" -c conda-forge python=3.11 pip "pytorch==${torch#*==}.0=cpu_generic*"; } >/dev/null; then
+  if ! { command -v micromamba && micromamba create -qy -p "$old" -c conda-forge python=3.14 pip "pytorch==${torch#*==}.0=cpu_generic*"; } >/dev/null; then
     rm -rf "$old"
     echo "floors: micromamba is missing or has failed, so $torch comes from PyPI" >&2
-    python3.11 -m venv "$old" || { echo "floors: the oldest versions need micromamba, or python3.11 with venv" >&2; exit 2; }
+    python3.14 -m venv "$old" || { echo "floors: the oldest versions need micromamba, or python3.14 with venv" >&2; exit 2; }
     from_pypi=$pins
   fi
   # The tools are those of the other tests. pandas is not required, and takes a version that suits the old NumPy.

@@ -9,13 +9,13 @@ set -euo pipefail
 (($#)) || { echo "usage: launch/mpirun.sh [--restarts TIMES] -n RANKS command..." >&2; exit 2; }
 clone=$(CDPATH= cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 venv=${DECENTRAL_VENV:-$clone/.venv}
-for python in "$venv/bin/python" "$clone/.venv/bin/python" "${PYTHON:-}" python3.14 python3.13 python3.12 python3.11 python3; do
-  [[ $python == */* && -x $python ]] || "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' &>/dev/null || continue
+for python in "$venv/bin/python" "$clone/.venv/bin/python" "${PYTHON:-}" python3 python3.14 python3.15; do
+  [[ $python == */* && -x $python ]] || "$python" -c 'import sys; sys.exit(sys.version_info < (3, 14))' &>/dev/null || continue
   # The launcher needs only the standard library. The ranks do not inherit this search path.
   exec "$python" -I -c 'import sys
 sys.path.insert(0, sys.argv[1])
 from decentral.cli.launch import script
 sys.exit(script(*sys.argv[2:]))' "$clone" "$venv" "$@"
 done
-echo "mpirun.sh: there is no Python 3.11 or newer: bash launch/setup.sh makes an environment" >&2
+echo "mpirun.sh: there is no Python 3.14 or newer: bash launch/setup.sh makes an environment" >&2
 exit 2

@@ -8,7 +8,7 @@
 #   DECENTRAL_MPI=system bash launch/setup.sh      # with the mpirun on the PATH
 #
 # Without DECENTRAL_MPI the environment keeps its MPI; a new environment gets Open MPI from a wheel.
-# PYTHON chooses the interpreter (3.11 or newer). DECENTRAL_VENV chooses the folder (default .venv).
+# PYTHON chooses the interpreter (3.14 or newer). DECENTRAL_VENV chooses the folder (default .venv).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -44,12 +44,12 @@ for choice in "${sufficient[@]}"; do
   [[ $installed == "$stamp $choice" ]] && exit 0
 done
 
-new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
+new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))' >/dev/null 2>&1; }
 if [[ ! -x $venv/bin/python ]]; then
-  for python in ${PYTHON:-python3 python3.11 python3.12 python3.13 python3.14}; do
+  for python in ${PYTHON:-python3 python3.14 python3.15}; do
     new_enough "$python" && break || python=
   done
-  [[ -n $python ]] || die "Python 3.11 or newer is needed: say where it is with PYTHON=/path/to/python3"
+  [[ -n $python ]] || die "Python 3.14 or newer is needed: say where it is with PYTHON=/path/to/python3"
   say "making $venv with $("$python" --version)"
   "$python" -m venv "$venv" >/dev/null 2>&1 || {
     rm -rf "$venv"  # Debian without python3-venv: make it without pip, then let a pip wheel install itself

@@ -20,7 +20,7 @@ import runpy
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -33,7 +33,6 @@ from decentral.study import load
 
 RESULTS = Path(__file__).resolve().parent
 REGION = re.compile(r"(<!-- table: (\w+) -->\n)(?:(?!<!-- table:).)*?(<!-- end -->)", re.DOTALL)
-Key = TypeVar("Key")
 
 
 def runs(study: str) -> list[Run]:
@@ -75,7 +74,7 @@ def band(values: Iterable[float], spec: str = ".3g", miss: str = "never") -> str
     return f"{shown(median(seeds))} ({least} to {most})"
 
 
-def by(found: Iterable[Run], key: Callable[[Run], Key]) -> dict[Key, list[Run]]:
+def by[Key](found: Iterable[Run], key: Callable[[Run], Key]) -> dict[Key, list[Run]]:
     """The runs for each value of `key`, in the order of their first appearance."""
     grouped: dict[Key, list[Run]] = {}
     for run in found:

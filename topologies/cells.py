@@ -119,7 +119,7 @@ def _literal(text: str) -> Any:
     """Return the value that Python prints as this text, or None. No code is run."""
     try:
         return ast.literal_eval(re.sub(r"np\.\w+\(([^()]*)\)", r"\1", text).strip())
-    except (ValueError, SyntaxError, TypeError, RecursionError):
+    except ValueError, SyntaxError, TypeError, RecursionError:
         return None
 
 

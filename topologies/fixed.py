@@ -13,7 +13,7 @@ import itertools
 import math
 from collections.abc import Callable, Iterable
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -23,10 +23,8 @@ from decentral.graph import Graph
 if TYPE_CHECKING:
     import networkx as nx
 
-P = ParamSpec("P")
 
-
-class Formula(Generic[P]):
+class Formula[**P]:
     """A deterministic family. Calling it returns a networkx.Graph, and its attribute `graph` returns a `Graph` instead."""
 
     def __init__(self, graph: Callable[P, Graph]) -> None:

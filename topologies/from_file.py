@@ -147,7 +147,7 @@ def is_mixing_matrix(path: str, params: Any) -> bool:
         if not _may_be_matrix(find(path), what):
             return False
         links = _parsed(path, _options(path, own), what, [*own])
-    except (GraphError, OSError, MemoryError):
+    except GraphError, OSError, MemoryError:
         return False
     return isinstance(links, Links) and MIXING_MATRIX in links.notes
 
@@ -232,7 +232,7 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
             refuse_size(len(re.findall(NODE_STARTS[format], text)), options.most_nodes, what)
         memory.require(memory.estimate(format, content), what)
         links = _links(format, content, text, file, options)
-    except (GraphError, MemoryError):
+    except GraphError, MemoryError:
         raise
     except Exception as error:  # the parsing libraries raise many types
         kind = "" if type(error) is ValueError else f"{type(error).__name__}: "
@@ -292,7 +292,7 @@ def refuse_misspelled(path: str) -> None:
     folder, name = os.path.split(os.path.expanduser(path))
     try:
         entries = sorted(os.listdir(folder or "."))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     files = [entry for entry in entries if entry != name and Path(entry).suffix.lower() in READERS]
     completions = [file for file in files if Path(file).stem == name]

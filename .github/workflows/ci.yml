@@ -27,12 +27,15 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: debian:12 # with the versions of Python and Slurm that the manual names
+      image: debian:12 # with the version of Slurm that the manual names
       options: --privileged --shm-size=2g # the tests build their cluster in namespaces
     steps:
       - name: Install a compiler and git
-        run: apt-get update && apt-get install -y build-essential bzip2 ca-certificates git procps python3
+        run: apt-get update && apt-get install -y build-essential bzip2 ca-certificates git procps
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Trust the checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install micromamba, for MPICH and Intel MPI
@@ -58,7 +61,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: /bin/bash launch/demo.sh
       - run: /bin/bash launch/test.sh
       - name: Run a study

@@ -56,7 +56,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 import numpy as np
 
@@ -68,8 +68,6 @@ from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, blend
-
-Self = TypeVar("Self", bound="DPDC")
 
 
 @dataclass
@@ -127,13 +125,13 @@ class DPDC(Algorithm):
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "penalty", "dual_step", "reference_step")
 
-    def tuned(self: Self, facts: Facts) -> Self:
+    def tuned[Self: DPDC](self: Self, facts: Facts) -> Self:
         omega = self.compressor.omega(facts.d)
         if omega is None:
             return self._tuned_for_noise(facts, 1 / kept_share(self.compressor, facts))
         return self._tuned_for_noise(facts, 1 + omega)
 
-    def _tuned_for_noise(self: Self, facts: Facts, noise: float) -> Self:
+    def _tuned_for_noise[Self: DPDC](self: Self, facts: Facts, noise: float) -> Self:
         facts = for_laplacian(self, facts)
         eta = auto(self.step_size, facts.step)
         penalty = auto(self.penalty, 0.9 / (eta * facts.l_u) / noise)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from math import nan, sqrt
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from decentral.algorithms import stability
 from decentral.algorithms.base import PLAIN, Fallback, auto, is_auto
@@ -21,7 +21,6 @@ from decentral.algorithms.lt_admm_cc_edges import (
 )
 from decentral.neighborhood import Neighborhood
 
-Method = TypeVar("Method", bound=Keys)
 VARIANCE_LIMITS = {"A": 4 / 3, "B": 1.0}
 """From this relative variance ω on, the noise in the edge variables of a form can grow with every dual step."""
 SLOW_DUAL_VARIANCE = 2.0
@@ -41,7 +40,7 @@ class SlowValues(NamedTuple):
     coupling: float
 
 
-def formulas(method: Method, facts: Facts) -> Method:
+def formulas[Method: Keys](method: Method, facts: Facts) -> Method:
     """Return the method with values in place of "auto"."""
     method = replace(method, edge_update=chosen_update(method, facts))  # type: ignore[arg-type]
     if method.edge_update == "slow-dual" and method.compressor != PLAIN:
@@ -79,7 +78,7 @@ def fallback(method: Keys, facts: Facts) -> Fallback | None:
     return Fallback({"edge_update": "plain"}, f'With edge_update = "plain", the {MOVES_MEAN}')
 
 
-def with_chosen_update(method: Method, hood: Neighborhood, d: int) -> Method:
+def with_chosen_update[Method: Keys](method: Method, hood: Neighborhood, d: int) -> Method:
     """Replace the edge update "auto" for a program that gives all step sizes, and calls `round` without `tuned`."""
     if method.edge_update != "auto" or not allows_last_term(method, d):
         return method
@@ -142,7 +141,7 @@ def _zero_sum_is_stable(method: Keys, facts: Facts) -> bool:
     return omega * stability.gain_of_form_a(c, eta, degree_share) < 1
 
 
-def _with_reference_and_relaxation(method: Method, facts: Facts) -> Method:
+def _with_reference_and_relaxation[Method: Keys](method: Method, facts: Facts) -> Method:
     omega = variance(method.compressor, facts)
     alpha = 0.5
     if omega:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 Values = Mapping[str, float]
 Move = Mapping[str, float]
@@ -26,18 +26,15 @@ class Ordered(Protocol):
     def __lt__(self, other: Any, /) -> bool: ...
 
 
-Cost = TypeVar("Cost", bound=Ordered)
-
-
-class Trial(NamedTuple, Generic[Cost]):
+class Trial[Cost: Ordered](NamedTuple):
     """Values and their cost. Lower is better."""
 
     values: Values
     cost: Cost
 
 
-class Scorer(Protocol[Cost]):
-    def __call__(self, values: Values, limit: Cost, /) -> Cost:
+class Scorer[Cost: Ordered](Protocol):
+    def __call__[Cost: Ordered](self, values: Values, limit: Cost, /) -> Cost:
         """Return the cost of the values.
 
         The `limit` is the best cost so far. A scorer may end a trial that will not beat it, and then returns a cost that is
@@ -45,7 +42,7 @@ class Scorer(Protocol[Cost]):
         """
 
 
-def propose(
+def propose[Cost: Ordered](
     start: Values, directions: Directions, history: Sequence[Trial[Cost]], admit: Admit | None = None
 ) -> Values | None:
     """Return the values of the next trial, or None if no move is left.
@@ -65,7 +62,9 @@ def propose(
     return None
 
 
-def search(starts: Iterable[Values], directions: Directions, score: Scorer[Cost], failed: Cost) -> Trial[Cost] | None:
+def search[Cost: Ordered](
+    starts: Iterable[Values], directions: Directions, score: Scorer[Cost], failed: Cost
+) -> Trial[Cost] | None:
     """Improve on the first of the `starts` whose cost is below `failed`. Return None if there is none."""
     history: list[Trial[Cost]] = []
     for start in starts:
@@ -91,7 +90,7 @@ def both_ways(moves: Iterable[Move], length: float = 1.0) -> list[Move]:
     return moves_and_opposites
 
 
-def _winners(history: Sequence[Trial[Cost]]) -> list[Trial[Cost]]:
+def _winners[Cost: Ordered](history: Sequence[Trial[Cost]]) -> list[Trial[Cost]]:
     """Return the trials that were the best when they ended."""
     winners = [history[0]]
     for trial in history[1:]:

@@ -116,7 +116,7 @@ def _with_longer_trials(scorer: CompleteRuns, best: Trial[Cost]) -> Trial[Cost] 
     if horizon < 1.3 * scorer.horizon:
         return _improved(scorer, [best.values], is_last=True)
     longer = replace(scorer, horizon=min(horizon, 4 * scorer.horizon), seed=SEED + 1)
-    found = _improved(longer, [best.values, _scaled(best.values, 0.5)])
+    found = _improved(longer, [_scaled(best.values, 0.5), best.values])
     if found is None or found.cost.is_finished:
         return found
     return _with_longer_trials(longer, found)

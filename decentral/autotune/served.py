@@ -96,7 +96,7 @@ class Service:
                 answer[:, :-2] = self.problems[every].estimate(x)
             else:
                 answer[:, -2] = [single.loss_sums(x[:1])[0] for single in self.singles[every]]
-        except (DecentralError, ArithmeticError, ValueError):  # a diverging trial may raise these
+        except DecentralError, ArithmeticError, ValueError:  # a diverging trial may raise these
             answer[:, -1] = 1.0
         if self.ranks.comm is not None:
             if (whole := collectives.gather(self.ranks.comm, answer, self.counts)) is None:

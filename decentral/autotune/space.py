@@ -114,7 +114,7 @@ class Space:
         """Return the method of a point, or None if a value is out of its range."""
         try:
             method = self.method_at(point)
-        except (DecentralError, ArithmeticError, ValueError):
+        except DecentralError, ArithmeticError, ValueError:
             return None
         if REFERENCE in self.fields and method.reference_step > self.max_reference_step:
             return None

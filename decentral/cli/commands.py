@@ -131,7 +131,7 @@ def tune(options: Namespace) -> int | None:
             return _tune_study(options)
         with interruptible():
             _tune_configuration(options)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         if launched_rank() == 0:
             print("interrupted: continue with the same command and --resume")
         raise

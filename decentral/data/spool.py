@@ -8,16 +8,13 @@ from array import array
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, MutableMapping
 from tempfile import TemporaryFile
-from typing import IO, Any, Generic, TypeVar
+from typing import IO, Any
 
 import numpy as np
 from msgspec import msgpack
 
 from decentral.data import lazy, scratch
 from decentral.state import Array
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 
 def _packed(vector: Array) -> msgpack.Ext:
@@ -29,7 +26,7 @@ def _unpacked(_code: int, content: memoryview) -> Array:
     return np.frombuffer(entries, dtype).copy()
 
 
-class Spool(Generic[V]):
+class Spool[V]:
     """A list of plain data and vectors. Values that the file cannot take stay in memory. The file ends with the spool."""
 
     def __init__(self) -> None:
@@ -72,7 +69,7 @@ class Spool(Generic[V]):
             yield self[index]
 
 
-class Shelf(MutableMapping[K, V]):
+class Shelf[K: Hashable, V](MutableMapping[K, V]):
     """A dictionary whose lookups return copies, so a changed value must be stored again."""
 
     def __init__(self) -> None:
@@ -99,7 +96,7 @@ class Shelf(MutableMapping[K, V]):
         return len(self._indices)
 
 
-class Lists(Generic[V]):
+class Lists[V]:
     """Numbered lists that are written side by side, and read one at a time."""
 
     def __init__(self) -> None:

@@ -49,7 +49,7 @@ def read(name: str) -> Raw | None:
         arrays = [np.asarray(np.load(file, mmap_mode="r", allow_pickle=False)) for file in files]
         labels = np.load(folder / "labels.npy", allow_pickle=False)
         kept = np.load(folder / "crc.npy", allow_pickle=False).item() if recipe.nonzeros else recipe.kept
-    except (OSError, ValueError, EOFError):
+    except OSError, ValueError, EOFError:
         return None
     X: Any = arrays[0]
     shape = (recipe.nonzeros,) if recipe.nonzeros else (recipe.rows, recipe.features)

@@ -88,7 +88,7 @@ def _mixing_matrix(weights: Any) -> Array:
     allowed = "give the name of a mixing matrix, or an (N, N) array for N agents. It does not weight samples or classes"
     try:
         rows = np.asarray(_cells(weights), np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ConfigError(f"weights is the mixing matrix of the graph, and is no array of numbers: {allowed}") from None
     if rows.ndim != 2 or rows.shape[0] != rows.shape[1]:
         raise ConfigError(f"weights is the mixing matrix of the graph, and has shape {rows.shape}: {allowed}")

@@ -282,7 +282,7 @@ def _is_complete(checkpoint: Path) -> bool:
     """Return whether a checkpoint has a valid trainer state file, which `transformers.Trainer` writes last."""
     try:
         json.loads((checkpoint / TRAINER_STATE_NAME).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

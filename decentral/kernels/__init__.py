@@ -15,14 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from importlib import import_module
 from inspect import signature
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
 from decentral.errors import ConfigError, nearest
 
-P = TypeVar("P")
-T = TypeVar("T")
 c: Any = None
 sparse: Any = None
 training: Any = None
@@ -82,7 +80,7 @@ def use_threads(count: int) -> None:
     threads = count
 
 
-def each(work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
+def each[P, T](work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
     """Yield `work(part)` for each part in order, computed by up to `threads` threads.
 
     Results may be large, so at most one per thread is held at a time. The threads inherit the caller's `np.errstate`.

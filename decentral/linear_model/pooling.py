@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from numbers import Real
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -19,7 +19,6 @@ from decentral.problems.coordinates import MOST_ROTATED
 from decentral.state import Array
 
 log = logs.Logger(__name__)
-T = TypeVar("T")
 MOST_DENSE_ENTRIES = 1 << 25
 """Sparse samples with few features are made dense up to this size on each rank, because only dense ones are rotated whole."""
 SAME_CHOICE = (
@@ -47,7 +46,7 @@ class Share:
     feature_names: list[str]
 
 
-def on_each(ranks: Ranks, function: Callable[[], T]) -> T:
+def on_each[T](ranks: Ranks, function: Callable[[], T]) -> T:
     """Like `Ranks.together`, for any exception. A script may catch it, as `GridSearchCV` does, and go on. COLLECTIVE."""
 
     def guarded() -> T:

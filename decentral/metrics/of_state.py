@@ -51,7 +51,7 @@ class StateMetric:
             if hood.device is not None and isinstance(returned, type(state.x)):
                 returned = hood.take(returned)
             values = np.asarray(returned)
-        except (TransportError, DivergedError):  # The run deals with them as with those of a round.
+        except TransportError, DivergedError:  # The run deals with them as with those of a round.
             raise
         except Exception as error:  # A user's function may raise anything.
             raise ConfigError(f"{self.what} raised {type(error).__name__}: {error}") from None

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Sized
 from contextlib import contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 import numpy as np
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
 log = logs.Logger(__name__, stderr=True)
 
-T = TypeVar("T")
 AT_MOST = 16
 """By default a rank uses at most this many threads, because starting more would cost as much time as they save."""
 YIELDS = "OMPI_MCA_mpi_yield_when_idle"
@@ -173,7 +172,7 @@ class Ranks:
             if not survivable():
                 raise
 
-    def share(self, make: Callable[[], T]) -> T:
+    def share[T](self, make: Callable[[], T]) -> T:
         """Call `make` on rank 0, and broadcast its result, which `serialization` must support. This call is COLLECTIVE.
 
         A DecentralError from `make` is raised on all ranks.
@@ -203,7 +202,7 @@ class Ranks:
             raise _error(*failure)
         return content
 
-    def gather(self, make: Callable[[], dict[int, T]]) -> list[T]:
+    def gather[T](self, make: Callable[[], dict[int, T]]) -> list[T]:
         """Call `make` on each rank, and return the values of all agents in agent order. This call is COLLECTIVE.
 
         `make` takes no arguments, and returns plain data or arrays for each local agent, by agent id.
@@ -214,7 +213,7 @@ class Ranks:
             found |= of_one_rank
         return [found[agent] for agent in sorted(found)]
 
-    def together(self, make: Callable[[], T]) -> T:
+    def together[T](self, make: Callable[[], T]) -> T:
         """Call `make` on each rank, and return this rank's result. This call is COLLECTIVE.
 
         If any rank raises a DecentralError, all ranks raise the error of the lowest such rank. The message names that
@@ -249,7 +248,7 @@ class Ranks:
         """Return the sum of `values` over all ranks. This call is COLLECTIVE."""
         return values if self.comm is None else collectives.all_reduce(self.comm, values)
 
-    def all_gather(self, value: T) -> list[T]:
+    def all_gather[T](self, value: T) -> list[T]:
         """Return the value of every rank, in rank order. This call is COLLECTIVE."""
         return [value] if self.comm is None else self.comm.allgather(value)
 
@@ -301,7 +300,9 @@ class Ranks:
             os._exit(0)
         self.sum(np.zeros(1))
 
-    def surviving(self, make: Callable[[], T], go_on: bool = True, begun: Sized | Callable[[], bool] = ()) -> T | None:
+    def surviving[T](
+        self, make: Callable[[], T], go_on: bool = True, begun: Sized | Callable[[], bool] = ()
+    ) -> T | None:
         """Call `make`, and shrink this group to the survivors if ranks die meanwhile. This call is COLLECTIVE.
 
         Args:

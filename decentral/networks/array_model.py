@@ -234,6 +234,6 @@ class ArrayModel:
             with warnings.catch_warnings(action="error"):  # vmap warns when it falls back to a loop.
                 loss, leaves = self._summed_loss(*(t.expand(agents, *t.shape) for t in (self.start, X, y)))
                 each_gradient(loss, leaves, lambda *_: None)
-        except (RuntimeError, ValueError, UserWarning):
+        except RuntimeError, ValueError, UserWarning:
             return
         self.use_vmap = True

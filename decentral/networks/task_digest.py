@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice
 from types import CodeType, FunctionType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -20,7 +20,6 @@ from decentral.networks.task import Task, users_code
 from decentral.networks.tensors import import_torch
 from decentral.registry.seeding import seeded
 
-T = TypeVar("T")
 PROBES = 4
 """The number of samples of a Dataset that are read for its digest."""
 READS = 3
@@ -201,7 +200,7 @@ def _sketch(value: Any) -> Sketch:
     return Sketch(_digest(value, without_floats), projections)
 
 
-def apart_from_workers(datasets: list[Any], read: Callable[[], T]) -> T:
+def apart_from_workers[T](datasets: list[Any], read: Callable[[], T]) -> T:
     """Call a function that reads samples, and leave the Datasets of this process as they are unless they are in memory."""
     from decentral.networks.task_reader import in_worker  # imports PyTorch
 

@@ -282,5 +282,5 @@ def as_number(value: Any, message: str) -> float:
     """Convert a result of the user's code, or raise ProblemError with this message."""
     try:
         return float(value)
-    except (TypeError, ValueError, RuntimeError):
+    except TypeError, ValueError, RuntimeError:
         raise ProblemError(message) from None

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from contextlib import nullcontext, suppress
 from copy import copy
 from itertools import accumulate, pairwise, tee
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 import torch
@@ -27,8 +27,6 @@ from decentral.networks.task_shares import Request
 from decentral.networks.tensors import is_on_gpu, warn_of_missing_device
 from decentral.registry.seeding import seeded
 from decentral.transport.liveness import local_work
-
-T = TypeVar("T")
 
 
 @dataclasses.dataclass
@@ -157,7 +155,7 @@ def _close_readers() -> None:
         reader.close()
 
 
-def in_worker(function: Callable[[], T]) -> T:
+def in_worker[T](function: Callable[[], T]) -> T:
     """Return the result of a function that reads samples, from a forked process if that works.
 
     A Dataset may open its file at the first read. Workers that are forked after that would share the file's position.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -17,7 +17,6 @@ from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood.ranks import Ranks
 from decentral.roles import Role
 
-T = TypeVar("T")
 MAX_DATA = 1 << 30
 """Bytes of samples up to which a process keeps the data of a run for the next one."""
 AFTER_THE_LOSSES = (
@@ -39,7 +38,7 @@ class Cache(dict[str, Any]):
         self.setting, self.previous = setting or {}, previous
         self.warnings: dict[str, list[str]] = {}
 
-    def once(self, name: str, make: Callable[[], T]) -> T:
+    def once[T](self, name: str, make: Callable[[], T]) -> T:
         if name in self:
             logs.collect(self.warnings.get(name, []))
         else:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import numpy as np
 
@@ -20,7 +20,6 @@ from decentral.transport import collectives
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
 
-T = TypeVar("T")
 Operation = Callable[[Array], Any]
 FINISHED = -1
 
@@ -29,7 +28,7 @@ def ranks_of(hood: Neighborhood) -> Ranks:
     return Ranks(getattr(hood, "comm", None))
 
 
-def led(ranks: Ranks, shape: tuple[int, ...], operations: Sequence[Operation], solve: Callable[..., T]) -> T:
+def led[T](ranks: Ranks, shape: tuple[int, ...], operations: Sequence[Operation], solve: Callable[..., T]) -> T:
     """Return rank 0's `solve(*operations)` on all ranks, or raise its DecentralError on all. COLLECTIVE.
 
     The operations are COLLECTIVE. Whenever `solve` calls one, the other ranks call it with the same array of this `shape`.
@@ -61,7 +60,7 @@ class Leader:
     operations: Sequence[Operation]
     is_in_operation: bool = False
 
-    def run(self, solve: Callable[..., T]) -> T:
+    def run[T](self, solve: Callable[..., T]) -> T:
         try:
             result = solve(*[partial(self._call, number) for number in range(len(self.operations))])
         except DecentralError as error:
@@ -77,7 +76,7 @@ class Leader:
         self.is_in_operation = False
         return answer
 
-    def _finish(self, outcome: Callable[[], T]) -> T:
+    def _finish[T](self, outcome: Callable[[], T]) -> T:
         _request(self.ranks, FINISHED, np.zeros(self.shape))
         return self.ranks.share(outcome)
 

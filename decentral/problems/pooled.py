@@ -32,7 +32,7 @@ def can_pool(problem: Any) -> bool:
     """Whether a problem has what `Pooled` needs."""
     try:
         problem.merged()
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return False
     return True
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, NewType, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import Struct
@@ -21,7 +21,6 @@ from msgspec import Struct
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest, nearest_key, unknown, unknown_key
 from decentral.registry import objects, own_files
 
-T = TypeVar("T")
 _registries: list[Registry] = []
 
 
@@ -113,7 +112,7 @@ def named(value: Any, where: str) -> dict[str, Any]:
     return dict(table)
 
 
-def construct(kind: type[T], values: dict[str, Any], where: str, name: str = "") -> T:
+def construct[T](kind: type[T], values: dict[str, Any], where: str, name: str = "") -> T:
     """Return an instance of the dataclass or Struct `kind`, after checking the names and types of its fields.
 
     `where` is the table's key in the configuration, and `name` the component that it selects. Both appear in error

@@ -6,11 +6,9 @@ import random
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -38,7 +36,7 @@ def torch_seeded(seed: int, device: Any) -> Iterator[None]:
         yield
 
 
-def call_seeded(seed: int, function: Callable[[], T]) -> T:
+def call_seeded[T](seed: int, function: Callable[[], T]) -> T:
     """Call a function with the generators of Python, NumPy and PyTorch seeded, and restore them afterwards.
 
     PyTorch is not imported for this. If the function is the first to import it, and draws from it, it is called again.

@@ -76,7 +76,7 @@ def _imported_files(file: Path, source: bytes, libraries: dict[Path, set[str]]) 
     """Yield the files that a source imports. `libraries` has the folders to search, each with the names to leave out."""
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):  # Importing it reports that.
+    except SyntaxError, ValueError:  # Importing it reports that.
         return
     for node in ast.walk(tree):
         if not isinstance(node, ast.Import | ast.ImportFrom):

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -18,8 +18,6 @@ from decentral.storage.final import ReadOnFirstUse
 from decentral.storage.record_migration import upgrade
 from decentral.storage.records import Row, read_run_record, read_trace
 from decentral.storage.run_record import AttemptEntry, Cause, RunRecord
-
-Module = TypeVar("Module")
 
 
 class Reason(StrEnum):
@@ -145,7 +143,7 @@ class Outcome:
         """An outcome can be given wherever a run folder is expected."""
         return str(self.folder)
 
-    def load_into(self, module: Module, *, best: bool = False, agent: int | str | None = None) -> Module:
+    def load_into[Module](self, module: Module, *, best: bool = False, agent: int | str | None = None) -> Module:
         """Copy the trained parameters and buffers into a module, and return it. Any rank may call this, alone or with others.
 
         A run leaves the module of its task unchanged. This call reads the mean model from the run folder on this host.

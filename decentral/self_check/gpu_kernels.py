@@ -109,7 +109,7 @@ def check(case: Case, functions: Any = gpu) -> Verdict:
                 on_device = [cupy.asarray(a) if isinstance(a, np.ndarray) else a for a in call]
                 function_of(functions, name)(*on_device)
                 found = {i: cupy.asnumpy(on_device[i]) for i, a in enumerate(call) if isinstance(a, np.ndarray)}
-            except (MemoryError, ConfigError):
+            except MemoryError, ConfigError:
                 raise
             except Exception as error:  # CuPy's classes
                 devices.check_cache(error)

@@ -180,7 +180,7 @@ class Lock:
         try:
             who: dict[str, Any] = json.loads(self.path.read_text(encoding="utf-8"))
             by = f"process {who['process']} on {who['host']}, since {who['since']}"
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             by = "another process"
         return (
             f"{self.folder} is being written by {by}: wait for it to finish, or set another name. "
@@ -236,7 +236,7 @@ def _holder_may_live(folder: Path) -> bool:
         if holder["host"] == os.uname().nodename:
             with suppress(PermissionError):  # another user's process
                 os.kill(holder["process"], 0)
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return False
     return True
 

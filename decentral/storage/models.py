@@ -103,6 +103,6 @@ def _checkpoint_rows(checkpoint: Checkpoint, rows: list[int], wanted: str) -> It
             try:
                 for row in rows:
                     yield checkpoint.read(name, np.array([row]), None)[0]
-            except (OSError, zipfile.BadZipFile):
+            except OSError, zipfile.BadZipFile:
                 raise ConfigError(f"the run has replaced {checkpoint.path} meanwhile: export again") from None
             return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 
 class State(Protocol):
@@ -16,10 +16,7 @@ class State(Protocol):
         """The names of the files that it consists of."""
 
 
-S = TypeVar("S", bound=State)
-
-
-def state_to_continue(disks: Sequence[Collection[S]], files: Collection[str]) -> tuple[S | None, list[str]]:
+def state_to_continue[S: State](disks: Sequence[Collection[S]], files: Collection[str]) -> tuple[S | None, list[str]]:
     """Return the state to continue from, or None if there is none, and the parts that it lacks.
 
     That is the newest complete state, because a later incomplete one is usually a save that was interrupted. But a disk

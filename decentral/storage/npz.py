@@ -68,7 +68,7 @@ def checksums(path: Path) -> list[int]:
     try:
         with ZipFile(path) as archive:
             return [member.CRC for member in archive.infolist()]
-    except (OSError, BadZipFile):
+    except OSError, BadZipFile:
         return []
 
 

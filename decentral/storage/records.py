@@ -162,7 +162,7 @@ def final_rows(path: Path, name: str) -> Iterator[Array]:
                     return
                 for _ in range(count):
                     yield np.frombuffer(file.read(width * dtype.itemsize), dtype, width)
-    except (OSError, EOFError, ValueError, zipfile.BadZipFile):
+    except OSError, EOFError, ValueError, zipfile.BadZipFile:
         raise ConfigError(f"{path} is damaged: run again with --force") from None
 
 
@@ -190,7 +190,7 @@ def read_arrays(path: Path, without: tuple[str, ...] = (), file: IO[bytes] | Non
             return {name: arrays[name] for name in arrays if name not in without}
     except FileNotFoundError:
         return {}
-    except (OSError, EOFError, ValueError, zipfile.BadZipFile):
+    except OSError, EOFError, ValueError, zipfile.BadZipFile:
         raise ConfigError(f"{path} is damaged: run again with --force") from None
 
 
@@ -198,5 +198,5 @@ def read_settings(folder: Path) -> dict[str, Any]:
     """Return the config.toml of a run folder with dotted keys, or {} if it cannot be read."""
     try:
         return flat(tomllib.loads((folder / "config.toml").read_text(encoding="utf-8")))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return {}

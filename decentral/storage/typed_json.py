@@ -8,13 +8,12 @@ import reprlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from types import UnionType
-from typing import Any, Self, TypeVar, cast, dataclass_transform, get_args, get_origin
+from typing import Any, Self, cast, dataclass_transform, get_args, get_origin
 
 import numpy as np
 
 from decentral.errors import ConfigError
 
-T = TypeVar("T")
 NUMBERS = (int, float, np.number, np.bool_)
 
 
@@ -23,7 +22,7 @@ class _Optional:
     default: Any
 
 
-def optional(default: T) -> T:
+def optional[T](default: T) -> T:
     """Declare a field whose key is left out while it has this default."""
     return cast(T, _Optional(default))
 

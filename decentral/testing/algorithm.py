@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -36,7 +36,6 @@ from decentral.testing.components import ContractError, broken
 
 __all__ = ["Case", "ContractError", "check_algorithm", "on_blocks"]
 
-T = TypeVar("T")
 KINDS = ("agents", "known", "arcs", "samples")
 EXACT = 1e-20
 """The fraction of the initial ‖∇F(x̄)‖² that counts as zero."""
@@ -120,7 +119,7 @@ class Block(Neighborhood):
         return np.concatenate([post[1] for post in posts])[order]
 
 
-def on_blocks(
+def on_blocks[T](
     work: Callable[[Neighborhood], T],
     graph: Graph,
     placement: Sequence[int] | Array,

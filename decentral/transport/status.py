@@ -100,7 +100,7 @@ class Reader:
         try:
             fields = json.loads(match[1])
             status = Status(Event(fields.pop("event")), **fields)
-        except (ValueError, TypeError, KeyError, AttributeError):
+        except ValueError, TypeError, KeyError, AttributeError:
             return match[0]
         self.latest[status.event] = status
         return b""

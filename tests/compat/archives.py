@@ -40,7 +40,7 @@ def unpacked(version: str) -> Path:
     folder = Path(tempfile.mkdtemp(prefix=f"decentral-{version}-")).resolve()
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     with tarfile.open(archive_path(version)) as archive:
-        for member in archive:  # `extractall` has no filter before Python 3.11.4.
+        for member in archive:
             path = folder / member.name
             if not member.isfile() or ".." in path.parts or not path.is_relative_to(folder):
                 raise ValueError(f"{archive.name} holds {member.name}: only plain files inside its folder are allowed")

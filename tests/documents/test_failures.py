@@ -145,7 +145,7 @@ def test_the_floors_fail_unless_their_tests_have_run_with_pytorch(tmp_path, brok
         STAND_IN
         + 'case "$*" in *floors.py*) echo numpy==1; echo torch==2 ;; "-m venv"*) mkdir -p $3/bin; cp $0 $3/bin/python ;; esac'
     )
-    for name, text in {"python": python, "python3.11": python, "micromamba": "#!/bin/sh\nexit 1"}.items():
+    for name, text in {"python": python, "python3.14": python, "micromamba": "#!/bin/sh\nexit 1"}.items():
         (programs / name).write_text(text)
         (programs / name).chmod(0o755)
     variables = {"PATH": f"{programs}:{os.defpath}", "BROKEN": broken}

@@ -201,7 +201,7 @@ def round_trips(source: int, *targets: int) -> list[float]:
 def is_running(process: str) -> bool:
     try:
         return Path("/proc", process, "stat").read_text().rpartition(") ")[2][0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

@@ -11,11 +11,9 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from tests.waiting import SLEEPING_RANKS
 
-T = TypeVar("T")
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 PROGRAMS = ("slurmctld", "slurmd", "sbatch", "munged", "ip", "unshare", "nsenter")
 UNSHARE = ("unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -68,7 +66,7 @@ def obstacle() -> str:
     return ""
 
 
-def wait_for(condition: Callable[[], T], explain: Callable[[], str], pause: float = 0.2) -> T:
+def wait_for[T](condition: Callable[[], T], explain: Callable[[], str], pause: float = 0.2) -> T:
     """The first true value of `condition`."""
     deadline = time.monotonic() + PATIENCE
     while not (value := condition()):

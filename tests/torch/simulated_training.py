@@ -46,7 +46,7 @@ class End:
     losses: int
     renewals: int
     partners_absences: int
-    other: "End | None" = None
+    other: End | None = None
     applied: bool = False
 
 

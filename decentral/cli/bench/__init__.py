@@ -122,7 +122,7 @@ def machine() -> str:
     try:
         with open("/proc/cpuinfo", encoding="utf-8") as file:
             cpu = next(line.split(":", 1)[1].strip() for line in file if line.startswith("model name"))
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         pass
     torch = sys.modules.get("torch")  # imported only if the benchmark used it
     packages = f"NumPy {np.__version__}" + (f", PyTorch {torch.__version__}" if torch else "")

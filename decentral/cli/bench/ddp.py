@@ -128,7 +128,7 @@ def reset_peak() -> float:
         libc.mallopt(M_MMAP_THRESHOLD, 1 << 16)
         libc.malloc_trim(0)
         Path("/proc/self/clear_refs").write_text("5", encoding="ascii")
-    except (AttributeError, OSError, TypeError):
+    except AttributeError, OSError, TypeError:
         return math.nan
     return high_water_mark()
 

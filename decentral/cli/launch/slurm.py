@@ -163,5 +163,5 @@ def _call(*command: str, answers: str = "", **more: str) -> subprocess.Completed
             command, env=_without_gpu_request(variables) | more, input=answers, capture_output=True,
             text=True, errors="replace", timeout=ANSWER_SECONDS,
         )  # fmt: skip
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None

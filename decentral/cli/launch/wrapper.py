@@ -44,10 +44,9 @@ def _run_module(name: str) -> None:
 
 
 def _run_code(code: str) -> None:
-    if sys.version_info >= (3, 14):
-        import textwrap
+    import textwrap
 
-        code = textwrap.dedent(code)
+    code = textwrap.dedent(code)
     namespace = _new_main("")
     exec(compile(code, "<string>", "exec"), namespace)
 
@@ -90,8 +89,6 @@ def _new_main(folder: str) -> dict[str, object]:
     main = ModuleType("__main__")
     namespace = vars(main)
     namespace.update(__builtins__=builtins, __loader__=BuiltinImporter)
-    if sys.version_info < (3, 14):
-        namespace["__annotations__"] = {}
     sys.modules["__main__"] = main
     return namespace
 

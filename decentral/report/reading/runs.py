@@ -122,7 +122,7 @@ class Run:
             if head := NAME_AND_SEED.match(self.config):
                 return tomllib.loads(head[0]) | _shared_tables(self.config[head.end() :])
             return tomllib.loads(self.config)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
 
     @cached_property
@@ -132,7 +132,7 @@ class Run:
             return {}
         try:
             return for_comparison(flat(self._tables))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return {}
 
     @cached_property

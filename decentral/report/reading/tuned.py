@@ -63,7 +63,7 @@ def _stored_tuning(file: Path) -> StoredTuning:
     try:
         status = file.stat()
         return _read_tuning(file, (status.st_ino, status.st_mtime_ns, status.st_size))
-    except (OSError, ValueError, msgspec.ValidationError):
+    except OSError, ValueError, msgspec.ValidationError:
         return StoredTuning()
 
 

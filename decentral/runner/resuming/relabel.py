@@ -24,7 +24,7 @@ def relabel(e: Experiment) -> None:
     labels = {"algorithm": e.algorithm.get("label"), "graph": e.graph.label or None}
     try:
         config = tomllib.loads((e.folder / "config.toml").read_text(encoding="utf-8"))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return
     changed = [table for table, label in labels.items() if table in config and config[table].get("label") != label]
     if not changed or not read_run_record(e.folder):

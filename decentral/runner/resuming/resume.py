@@ -203,7 +203,7 @@ def _ended(e: Experiment) -> RunRecord:
     try:
         read(e.folder / "config.toml")
         last = read_last(e.folder / "trace.csv").get("round", -1)
-    except (ConfigError, ValueError, OSError):
+    except ConfigError, ValueError, OSError:
         return RunRecord()
     return record if record.status == "diverged" or last >= record.rounds_run else RunRecord()
 

@@ -220,6 +220,6 @@ def commit() -> str | None:
         elif name != head:
             packed = (git / "packed-refs").read_text(encoding="utf-8").splitlines()
             head = next((line.split()[0] for line in packed if line.endswith(f" {name}")), "")
-    except (OSError, UnicodeDecodeError):  # no repository
+    except OSError, UnicodeDecodeError:  # no repository
         return None
     return head[:12] or None

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -28,8 +28,6 @@ from decentral.torch.ddp.gradient_history import GradientHistory
 from decentral.torch.ddp.gradient_scales import as_matrix
 from decentral.torch.ddp.nodes import Nodes, gather, hash_of
 from decentral.torch.ddp.quantized_mean import QuantizedMean, Stages
-
-Model = TypeVar("Model", bound=torch.nn.Module)
 
 
 class CompressionState:
@@ -80,7 +78,9 @@ class CompressionState:
         self._is_idle_copy = True
 
 
-def compress(model: Model, bits: int = 4, process_group: Any = None, exclude: Iterable[str] = ()) -> Model:
+def compress[Model: torch.nn.Module](
+    model: Model, bits: int = 4, process_group: Any = None, exclude: Iterable[str] = ()
+) -> Model:
     """Make a DistributedDataParallel model exchange quantized gradients. Call it on all ranks, before the first backward pass.
 
     All ranks still get the same gradients, so the rest of the script stays as it is. MPI is not needed.

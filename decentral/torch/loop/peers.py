@@ -10,7 +10,7 @@ from functools import partial
 from numbers import Integral, Real
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 
@@ -35,8 +35,6 @@ from decentral.torch.loop.ranks import agents
 from decentral.torch.loop.ranks.job import Closing, the_job
 from decentral.torch.loop.ranks.membership import Phase
 from decentral.torch.loop.saving import checkpoint, resuming
-
-T = TypeVar("T")
 
 
 def join(
@@ -350,7 +348,7 @@ class Peers:
         """
         try:
             own = value.detach() if isinstance(value, torch.Tensor) else torch.as_tensor(value, dtype=torch.float64)
-        except (TypeError, ValueError, RuntimeError):
+        except TypeError, ValueError, RuntimeError:
             raise ConfigError(f"peers.mean({value!r:.40}): give a number or a tensor") from None
         world = self._training.job.world
         mean = self._collective("mean", lambda: tensors.total(own, world) / world.size)
@@ -433,7 +431,7 @@ class Peers:
             mean.swap()
             self._mean = mean
 
-    def _averaging(self, average: Callable[[Training, bool], T]) -> T:
+    def _averaging[T](self, average: Callable[[Training, bool], T]) -> T:
         training = self._training
         return self._collective("average", lambda: average(training, training.counts))
 
@@ -541,7 +539,7 @@ class Peers:
         finally:
             training.allows_uneven = True
 
-    def _loading(self, call: str, work: Callable[[], T]) -> T:
+    def _loading[T](self, call: str, work: Callable[[], T]) -> T:
         """Run a collective call that loads a checkpoint.
 
         If the checkpoint uses the default method of another release, the training is first replaced by one with that
@@ -565,10 +563,10 @@ class Peers:
             new.info(f'the saved state continues "{name}" with the defaults of the release that began it')
         return self._settled(call, work)
 
-    def _collective(self, call: str, work: Callable[[], T]) -> T:
+    def _collective[T](self, call: str, work: Callable[[], T]) -> T:
         return self._training.job.collective(call, self._training.number, work)
 
-    def _settled(self, call: str, work: Callable[[], T]) -> T:
+    def _settled[T](self, call: str, work: Callable[[], T]) -> T:
         if self._training.closed:
             raise ConfigError(
                 f"peers.{call}() was called after peers.close(), which has freed the method's state: call it before close()"

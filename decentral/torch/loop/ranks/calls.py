@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -22,7 +22,6 @@ from decentral.state import Array
 from decentral.torch.loop.ranks.roster import AWAY, Clock, Commit, Interrupted, Roster, Wait
 from decentral.transport import serialization
 
-T = TypeVar("T")
 CALL = "call"
 
 
@@ -101,7 +100,7 @@ class Group:
 
 
 @dataclass
-class Outcome(Generic[T]):
+class Outcome[T]:
     """The result of a collective call, or the error that the call raised on all ranks."""
 
     value: T | None = None
@@ -132,7 +131,7 @@ class Calls:
         self._calls_here += 1
         return *self.place, self._calls_here
 
-    def run(
+    def run[T](
         self, ticket: tuple[int, ...], own: Any, work: Callable[[list[Any]], tuple[T, bool]], lenient: bool = False
     ) -> Outcome[T] | None:
         """Retry a collective call until all responsive ranks have finished the same attempt, and return its outcome.
@@ -185,7 +184,7 @@ class Calls:
             return roster.holds(AWAY, roster.name) or self.is_behind
         return ticket <= roster.commit.ticket
 
-    def _work(
+    def _work[T](
         self, group: Group, every: list[Any], work: Callable[[list[Any]], tuple[T, bool]]
     ) -> tuple[Outcome[T], bool]:
         try:

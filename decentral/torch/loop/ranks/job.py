@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, IntEnum, auto
 from functools import cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 log = logs.Logger(__name__, stderr=True)
 
-T = TypeVar("T")
 CLIP = "clip_grad_norm_"
 CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step", CLIP)
 """These are the names of the collective calls. "step" stands for the synchronization of all ranks before a first step."""
@@ -220,7 +219,7 @@ class Job:
 
     # --- calls that all ranks make ---
 
-    def collective(self, call: str, number: int, work: Callable[[], T]) -> T:
+    def collective[T](self, call: str, number: int, work: Callable[[], T]) -> T:
         """Wait until all ranks have reached this collective call, and return `work()`.
 
         `call` names the operation, such as "save", and `number` identifies the model. All ranks must pass the same two. If
@@ -297,7 +296,7 @@ class Job:
         if self.ranks.surviving(lambda: True, self._survives) is None:  # a barrier that revokes nothing
             self._recover()
 
-    def _call_elastically(self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
+    def _call_elastically[T](self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
         """Run a collective call among the ranks that have neither crashed nor timed out, and return `work()`.
 
         If some ranks are about to make a first step instead, their synchronization runs first, and the call is then
@@ -328,7 +327,7 @@ class Job:
             if call == "step":
                 return work()
 
-    def _call_alone(self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
+    def _call_alone[T](self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
         """Run on this rank alone a collective call that the others completed without it, because it had timed out.
 
         The result is `work()`, except that a save is skipped and returns None.
@@ -348,7 +347,7 @@ class Job:
         for member in list(self.members.values()):
             member.membership.conclude(attended)
 
-    def _call_on_all(self, call: str, number: int, work: Callable[[], T]) -> T:
+    def _call_on_all[T](self, call: str, number: int, work: Callable[[], T]) -> T:
         def attempt() -> tuple[T]:
             with self._revoking():
                 self._meet(call, number)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from decentral.state import Array
 from decentral.transport.progress import rest
@@ -15,8 +15,7 @@ from decentral.transport.watchdog import watch
 if TYPE_CHECKING:
     from decentral.transport.mailbox import Mailbox, Topic
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """This is the type of a coroutine that yields while it waits for a message, and then returns a result."""
 
 
@@ -76,7 +75,7 @@ class Link:
         while self.mailbox.is_sending(self.partner):
             yield
 
-    def run(self, steps: Steps[T]) -> T:
+    def run[T](self, steps: Steps[T]) -> T:
         """Run a coroutine to its end, and return its result."""
         with self._waiting() as pause:
             while True:

@@ -138,7 +138,7 @@ def checked(state: Any, training: Training) -> dict[str, Any]:
         fits = all(tensors.local(named[name]).shape == t.shape for name, t in state["parameters"].items())
         if fits and state["steps"] >= 0:
             return state  # type: ignore[no-any-return]
-    except (AttributeError, KeyError, RuntimeError):
+    except AttributeError, KeyError, RuntimeError:
         pass
     raise ConfigError(FOREIGN)
 
@@ -259,7 +259,7 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
     fits = True
     try:
         training.correction.load_state_dict(state["duals"], training.regrouping.exchanged())
-    except (KeyError, ValueError, RuntimeError):
+    except KeyError, ValueError, RuntimeError:
         fits = False
     if state["engine"] is None:
         return fits
