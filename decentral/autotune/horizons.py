@@ -25,9 +25,11 @@ RESERVE = 0.3
 """The share of the budget that is kept for the longer trials, and for the confirmation."""
 NOISY_ROUNDS = 1000
 """The most rounds of a trial with `sgd`."""
-LUCK = 1.2
+SAMPLED_DRAWS = 6
+"""The most trials that confirm a winner with minibatches. A few steep samples decide whether it stalls."""
+LUCK = 1.15
 """A winner was lucky if other draws need this multiple of its rounds."""
-SAFER_SCALES = (2**-0.25, 2**-0.5, 0.5, 0.25)
+SAFER_SCALES = (2**-0.25, 2**-0.5, 0.5)
 """The factors on its step size that are then tried."""
 
 
@@ -102,6 +104,8 @@ def _best_of(scorer: CompleteRuns, points: Iterable[Values]) -> Trial[Cost] | No
 def _improved(scorer: CompleteRuns, starts: Sequence[Values], is_last: bool = False) -> Trial[Cost] | None:
     """Move on from the best of the starts. If they all diverge, step back from the last."""
     start = _best_of(scorer, starts)
+    if start is None:  # A given value may need a smaller one of another key.
+        start = _best_of(scorer, [{**starts[0], key: starts[0][key] / 4} for key in scorer.space.fields])
     points = scorer.space.steps_back(starts[-1]) if start is None else [start.values]
     coarse, *fine = moves.directions(scorer.space)
     best = compass.search(points, [coarse], scorer, FAILED)
@@ -123,14 +127,31 @@ def _with_longer_trials(scorer: CompleteRuns, best: Trial[Cost]) -> Trial[Cost] 
 
 
 def _confirmed(scorer: CompleteRuns, best: Trial[Cost]) -> Trial[Cost]:
-    """Near the stability limit, the rounds depend on the draws. Return the winner unless it was lucky."""
-    other_draws = replace(scorer, horizon=max(WARM_UP, int(2 * best.cost.rounds)), seed=SEED + 1)
-    if other_draws(best.values, FAILED).rounds <= LUCK * best.cost.rounds:
-        return best
+    """Near the stability limit, the rounds depend on the draws. Step back from the winner until they do not."""
+    estimator = scorer.trials.estimator
+    draws = 1 if estimator is None or estimator.name == "full" else SAMPLED_DRAWS
+    draws = max(1, min(draws, int(scorer.trials.affordable_rounds / best.cost.rounds / 2)))
+    horizon = max(WARM_UP, int(2 * best.cost.rounds))
+    scorers = [replace(scorer, horizon=horizon, seed=SEED + 1 + draw) for draw in range(draws)]
     earlier = sorted((trial for trial in scorer.costs.values() if trial.cost.is_finished), key=lambda trial: trial.cost)
     safer = [_scaled(best.values, factor) for factor in SAFER_SCALES]
-    rivals = [best.values, *safer[:2], *(trial.values for trial in earlier[1:FINALISTS]), *safer[2:]]
-    return _best_of(other_draws, rivals) or best
+    confirmed = Trial(best.values, FAILED)
+    for point in [best.values, *safer, *(trial.values for trial in earlier[1:FINALISTS])]:
+        worst = _worst_cost(scorers, point, confirmed.cost)
+        if worst.is_finished:
+            confirmed = Trial(point, worst)
+        if confirmed.cost.rounds <= LUCK * best.cost.rounds * best.values[STEP] / point[STEP]:
+            break
+    return confirmed if confirmed.cost.is_finished else best
+
+
+def _worst_cost(scorers: Sequence[CompleteRuns], point: Values, best: Cost) -> Cost:
+    costs = []
+    for scorer in scorers:
+        costs.append(scorer(point, best))
+        if not costs[-1].is_finished:
+            break
+    return max(costs)
 
 
 def _for_whole_run(scorer: CompleteRuns, best: Trial[Cost], rounds: int, is_noisy: bool) -> Winner | None:

@@ -30,13 +30,13 @@ from decentral.problems.quadratic import Quadratic
 
 MAX_RESTARTS, STRONG_RESTARTS = 3, 5
 """The most restarts, and those under strong compression."""
-SEARCH_SECONDS = 1.2
+SEARCH_SECONDS = 2.0
 """The budget of complete runs, in the counted seconds of `prices`."""
-NOISY_BUDGET = 3
+NOISY_BUDGET = 1.8
 """The factor on it for minibatches or coarse messages. Such runs take more rounds, and hide their instabilities for longer."""
-LEAST_ROUNDS, LEAST_PASSES = 5000, 300
+LEAST_ROUNDS, LEAST_PASSES = 8000, 300
 """Trials run on the problem if the budget pays for these rounds, and with variance reduction for these passes over the data."""
-LEAST_NOISY_ROUNDS = 1000
+LEAST_NOISY_ROUNDS = 1500
 """The same with `sgd`, whose noise the surrogate lacks."""
 MIXING_ROUNDS = 400
 """The rounds of a trial that only looks for stable mixing."""

@@ -31,11 +31,11 @@ from decentral.problems.reference import optimum
 
 CHECKING_RUNS = 5
 """The values of the surrogate are checked on the problem if the budget pays for so many complete runs there."""
-SURROGATE_SHARES = (0.6, 2.0)
+SURROGATE_SHARES = (0.3, 1.0)
 """The budget on the surrogate, as a share of the plan's. It grows to the second where `LEAST_ROUNDS` need that."""
 FEWEST_ROUNDS = 300
 """A budget that pays for fewer rounds shows nothing."""
-SPREAD_WEIGHT = 0.5
+SPREAD_WEIGHT = 0.6
 SPARSE_STEP = 0.7
 """With a biased sparsifier, LEAD and CEDAS get this share of the step size that suits uncompressed messages."""
 FLOOR_MARGIN = 0.7

@@ -13,7 +13,6 @@ from decentral import algorithms, compressors, loop
 from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.lt_admm import LTADMM, stability_limit
 from decentral.algorithms.stability import typical_variance
-from decentral.autotune.surrogate import ExactOracle
 from decentral.errors import NonFiniteError
 from decentral.random import Key, Purpose
 from tests.all_cases import covering
@@ -30,13 +29,19 @@ GRAPHS = {
 }
 
 
-class Curved(ExactOracle):
+class Curved:
     """f_i(x) = curvature ‖x‖²/2."""
 
     def __init__(self, agents, curvature):
         self.problem, self.evaluations, self.d, self.curvature = self, np.zeros(agents), D, curvature
 
-    def estimate(self, x):
+    def init(self, x):
+        return None
+
+    def begin(self, memory, x, k, who=None):
+        pass
+
+    def __call__(self, memory, x, k, t=0):
         return self.curvature * x
 
 

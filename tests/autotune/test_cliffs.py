@@ -7,11 +7,10 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import sampling_noise
 from decentral.autotune.candidate import Candidate
 from decentral.autotune.own_models import Scorer
+from decentral.autotune.scorer import Trials
 from decentral.autotune.searches import Searches
-from decentral.autotune.trial import Trials
 from decentral.preparation import cache
 
 TARGET = {"target": {"grad_norm_sq_worst": 1e-8}, "record": {"every": 4, "metrics": ["grad_norm_sq_worst"]}}
@@ -69,7 +68,7 @@ def test_saga_stays_below_the_limit_of_its_steepest_samples():
 
 
 def test_a_run_whose_error_fluctuates_restarts(monkeypatch):
-    monkeypatch.setattr(sampling_noise, "safe_step_size", lambda *arguments: 0.19)
+    monkeypatch.setattr(Searches, "first", lambda searches: Candidate({"step_size": 0.19}, expected=500.0))
     outcome = run(STEEP_SAMPLES, SAGA)
     assert [attempt["reason"] for attempt in outcome.record["attempts"]] == ["stalled", "target_reached"]
     assert "search" not in {source for source, *_ in outcome.record["sources"].values()}
@@ -99,10 +98,9 @@ def test_a_searched_value_has_run_in_a_trial_with_all_other_values(monkeypatch):
     tried = []
     run_trial, score_trial = Trials.run, Scorer.score
 
-    def note_run(trials, method, count, *arguments, **options):
-        if count > 2:  # Two rounds only measure the price of one.
-            tried.append(asdict(method))
-        return run_trial(trials, method, count, *arguments, **options)
+    def note_run(trials, method, seed):
+        tried.append(asdict(method))
+        return run_trial(trials, method, seed)
 
     def note_score(scorer, method, *arguments, **options):
         tried.append(asdict(method))

@@ -11,7 +11,7 @@ import decentral
 from decentral.autotune import progress
 from decentral.autotune.compass import Trial, both_ways, propose, search
 from decentral.autotune.own_models import Scorer
-from decentral.autotune.trial import Trials
+from decentral.autotune.scorer import Trials
 from decentral.preparation import cache
 from decentral.runner import Silent
 

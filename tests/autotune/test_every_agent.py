@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import numpy as np
 import pytest
 
 import decentral
 from decentral import experiment
-from decentral.autotune import strategies, surrogate
+from decentral.autotune import search
 from decentral.runner import Reason
 from decentral.runner.judging.course import Course
 from decentral.runner.judging.health import Cycle
-from tests.cases import p100
 
 RING = {"graph": "ring:24", "problem": {"name": "quadratic", "d": 6, "mu": 0.2, "L": 1.0}, "rounds": 3000}
 
@@ -20,24 +18,13 @@ def parsed(target, algorithm="lead", **tables):
     return experiment.parse({**RING, "algorithm": algorithm, "target": target, **tables})
 
 
-@pytest.mark.core
-@pytest.mark.parametrize("metric", ["grad_norm_sq", "gap"])
-@pytest.mark.parametrize("rank", [3, 5])
-def test_the_worst_error_of_the_surrogate_is_the_largest_of_its_rows(metric, rank):
-    model = surrogate.fit(p100(), [np.zeros(5), np.ones(5)], rank, 5)
-    x = np.random.default_rng(0).normal(size=(10, 5))
-    rows = x, x - x.mean(axis=0) + model.optimum
-    expected = [max(model.error_parts(row, metric).sum() for row in models) for models in rows]
-    assert model.worst_errors(x, metric) == pytest.approx(expected)
-
-
 @pytest.mark.parametrize("metric", ["grad_norm_sq_worst", "gap_worst"])
 def test_the_search_predicts_the_rounds_until_every_agent_reaches_the_target(metric, tmp_path, monkeypatch):
-    found, choose = [], strategies.search
-    monkeypatch.setattr(strategies, "search", lambda *args: found.append(choose(*args)) or found[-1])
+    found, choose = [], search.search
+    monkeypatch.setattr(search, "search", lambda *args: found.append(choose(*args)) or found[-1])
     outcome = decentral.run(parsed({metric: 2e-9}, out=str(tmp_path)))
     assert outcome.status == "target"
-    assert found[0].to_target == pytest.approx(outcome.rounds, rel=0.3)
+    assert found[0].rounds == pytest.approx(outcome.rounds, abs=2)
 
 
 def test_a_method_with_an_error_floor_gets_every_agent_to_the_target(tmp_path):

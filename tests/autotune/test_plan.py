@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
-from decentral.autotune.plan import Goal, Place, Strategy, make_plan
+from decentral.autotune.plan import Place, make_plan
 from decentral.cli.preview import preview
 from decentral.preparation import cache
 
@@ -24,31 +24,33 @@ def plan_of(**keys):
 
 @pytest.mark.core
 @pytest.mark.parametrize(
-    "keys, strategy, place, goal",
+    "keys, place, has_complete_runs, moves_step",
     [
-        ({}, Strategy.PATTERN, Place.SURROGATE, Goal.ROUNDS),
-        ({"estimator": SAGA}, Strategy.PATTERN, Place.ONE_PROCESS, Goal.ROUNDS),
-        ({"estimator": "sgd"}, Strategy.GRID, Place.ONE_PROCESS, Goal.FINAL_ERROR),
-        ({"algorithm": "choco-sgd", "compressor": "top-k:1"}, Strategy.GRID, Place.ONE_PROCESS, Goal.STABILITY),
-        ({"l1": 0.1}, Strategy.CLIMB, Place.ONE_PROCESS, Goal.FINAL_ERROR),
-        ({"problem": "nonconvex-logistic"}, Strategy.CLIMB, Place.RANKS, Goal.FINAL_ERROR),
-        ({"schedule": {"warm_up": 3}}, Strategy.FORMULAS, None, None),
-        ({"estimator": SAGA, "local_steps": 2000}, Strategy.FORMULAS, None, None),
+        ({}, Place.PROBLEM, True, True),
+        ({"estimator": SAGA}, Place.PROBLEM, True, True),
+        ({"estimator": SAGA, "local_steps": 2000}, Place.SURROGATE, True, True),
+        ({"estimator": "sgd", "rounds": 5}, Place.PROBLEM, True, True),
+        ({"graph": "ring:1025", "problem": {"name": "quadratic", "d": 20}}, Place.SURROGATE, True, True),
+        ({"algorithm": "choco-sgd", "compressor": "top-k:1"}, Place.PROBLEM, True, False),
+        ({"algorithm": "d-psgd", "target": {"distance_sq": 1e-3}}, Place.PROBLEM, True, True),
+        ({"l1": 0.1, "rounds": 5}, Place.PROBLEM, False, True),
+        ({"problem": "nonconvex-logistic"}, Place.RANKS, False, True),
+        ({"schedule": {"warm_up": 3}}, None, False, False),
     ],
 )
-def test_the_plan_follows_the_problem(keys, strategy, place, goal):
+def test_the_plan_follows_the_problem(keys, place, has_complete_runs, moves_step):
     plan = plan_of(**keys)
-    assert (plan.strategy, plan.place, plan.goal) == (strategy, place, goal)
+    assert (plan.place, plan.seconds > 0, "step_size" in plan.keys) == (place, has_complete_runs, moves_step)
 
 
-@pytest.mark.parametrize("problem", ["logistic", "nonconvex-logistic"])
-def test_trials_are_no_longer_than_the_run(problem):
-    plans = [plan_of(problem=problem, compressor="top-k:1", rounds=rounds) for rounds in (30, 150, 400)]
-    assert [plan.rounds for plan in plans] == [0, 100, 300]
+def test_trials_on_the_ranks_grow_with_the_run():
+    plans = [plan_of(problem="nonconvex-logistic", compressor="top-k:1", rounds=k) for k in (30, 99, 100, 299, 400)]
+    assert [(plan.trials, plan.rounds) for plan in plans] == [(0, 0), (8, 100), (9, 100), (9, 299), (9, 300)]
 
 
 def test_a_short_run_says_why_it_keeps_the_formulas_and_can_be_extended(tmp_path):
     keys = {"graph": "star:4", "algorithm": "lead", "compressor": "top-k:2", "out": str(tmp_path)}
+    keys["problem"] = "nonconvex-logistic"
     short = decentral.run(keys | {"rounds": 30}).record
     assert short["plan"].startswith("formulas, because trials would take far longer")
     assert short["plan"] in preview(decentral.configure(**keys, rounds=30))
@@ -58,14 +60,14 @@ def test_a_short_run_says_why_it_keeps_the_formulas_and_can_be_extended(tmp_path
 
 def test_the_classes_do_not_count_toward_the_size_of_the_data(monkeypatch):
     monkeypatch.setattr("decentral.autotune.plan.MAX_SAMPLED_ENTRIES", 150 * 4 + 1)
-    assert plan_of(data="iris", problem="softmax", estimator=SAGA).place is Place.ONE_PROCESS
+    assert plan_of(data="iris", problem="softmax", estimator=SAGA).place is Place.PROBLEM
 
 
-def test_short_noisy_trials_choose_no_unstable_step_and_forecast_nothing():
+def test_unfinished_trials_choose_no_unstable_step_and_forecast_nothing():
     """In plain NumPy, this recursion converges with a step size of 0.8, and not with 2.8."""
     setup = decentral.setup(decentral.configure(**FLAT, algorithm="cedas", estimator=SAGA), optimum=False)
     assert 0.4 < setup.method.step_size < 1.2
-    assert not setup.forecast and "too short to tell" in setup.plan
+    assert not setup.forecast and setup.is_rough
 
 
 @pytest.mark.usefixtures("short_search")
@@ -82,7 +84,7 @@ def test_trials_that_end_before_a_pass_over_the_table_do_not_starve_the_step(tmp
 @pytest.mark.parametrize("step_size, restarts", [(6.0, True), (1e-7, False)])
 def test_a_stall_restarts_whatever_was_forecast_but_slow_progress_does_not(tmp_path, monkeypatch, step_size, restarts):
     monkeypatch.setattr(cache, "_last", cache.Cache())
-    monkeypatch.setattr(strategies, "search", lambda *_: Candidate({"step_size": step_size}, 1e8))
+    monkeypatch.setattr(search, "search", lambda *_: Candidate({"step_size": step_size}, 1e8))
     keys = FLAT | {"l2": 0.01, "algorithm": "nids", "rounds": 1100, "every": 25, "out": str(tmp_path)}
     attempts = decentral.run(keys, try_remedies=False).record["attempts"]
     assert (attempts[0]["reason"] == "stalled") == restarts

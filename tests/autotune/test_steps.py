@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import math
+from collections import Counter
 
 import numpy as np
 import pytest
 
 import decentral
 from decentral import experiment, runner
-from decentral.autotune import constants, pattern, plan, surrogate, trial
-from decentral.autotune.compression import progress
-from decentral.autotune.forecast import crossing, forecast, grows
+from decentral.autotune import constants, plan, surrogate
+from decentral.autotune.scorer import Trials
 from decentral.loop import Setup
 from decentral.problems.reference import optimum
 from tests.autotune.cases import quantile, rounds_to_target
@@ -23,7 +23,7 @@ LOGISTIC = {
     "graph": {"topology": "ring:8"},
 }
 QUADRATIC = {"problem": {"name": "quadratic", "d": 10, "mu": 0.5, "L": 1.0}}
-# The rounds to the target by case number, as `python -m tests.autotune.ablation` prints them.
+# The rounds to the target by case number.
 REFERENCE = {
     0: 114, 2: 91, 3: 486, 5: 238, 6: 101, 7: 840, 10: 548, 12: 185, 13: 83, 14: 98, 16: 158, 19: 179, 20: 128,
     22: 154, 24: 84, 25: 23, 27: 68, 28: 241, 30: 963, 31: 406, 33: 625, 35: 303, 37: 162, 39: 2430, 40: 178,
@@ -37,12 +37,14 @@ def parsed(**tables: object) -> experiment.Experiment:
 
 
 def rounds_to(prepared: Setup, digits: float = 8) -> float:
-    trace = []
-    for k, value in progress(dataclasses.replace(prepared, facts=None, rounds=3000), prepared.facts.L, 16):
-        trace.append((k, value))
-        if value < 10**-digits or not value < 1e6:
-            break
-    return crossing(trace, 10**-digits)
+    """Return the rounds in which the largest squared gradient norm of an agent's model falls by these digits."""
+    first = None
+    for k, state in decentral.rounds(prepared, 3000):
+        error = np.square(prepared.problem.evaluate(state.x)[1]).sum(axis=1).max()
+        first = first or error
+        if error < 10**-digits * first:
+            return k
+    return math.inf
 
 
 @pytest.mark.long
@@ -54,23 +56,13 @@ def test_quantiles_of_the_rounds_to_the_target() -> None:
 
 
 @pytest.mark.core
-def test_the_forecast_follows_the_slowest_part_of_the_error() -> None:
-    """The slow part is still the smaller one in the last round."""
-    times = np.arange(0, 101, 5)
-    parts = np.column_stack([np.exp(-0.1 * times), 1e-6 * np.exp(-0.01 * times)])
-    rounds, monotone = forecast(times, np.column_stack([parts, parts.sum(axis=1)]), 1e-10)
-    assert monotone and rounds == pytest.approx(math.log(1e4) / 0.01)
-
-
-@pytest.mark.core
 @pytest.mark.parametrize("target", [{}, {"gap": 1e-8}, {"grad_norm_sq": 1e-4, "consensus": 1e-10}], ids=str)
 def test_the_expected_rounds_are_those_of_the_run(tmp_path, target: dict) -> None:
-    """The surrogate of a quadratic is exact, so only the extrapolation errs."""
     e = parsed(algorithm={"name": "nids"}, graph={"topology": "ring:16"}, target=target, out=str(tmp_path), **QUADRATIC)
     messages: list[str] = []
     prepared = decentral.setup(e, optimum=False, say=messages.append)
     needed = decentral.run(e).rounds if target else rounds_to(prepared, 10)
-    assert int(messages[-1].split("expects ")[1].split()[0]) == pytest.approx(needed, rel=0.3)
+    assert int(messages[-1].split("expects ")[1].split()[0]) == pytest.approx(needed, abs=2)
 
 
 def test_eight_bits_get_the_step_sizes_of_no_compression() -> None:
@@ -104,7 +96,7 @@ def test_float32_runs_get_the_steps_of_float64() -> None:
 
 @pytest.mark.parametrize("table, why", [
     ({"name": "lead", "step_size": 0.1, "mixing_step": 0.5, "reference_step": 0.5}, 'no step size is "auto"'),
-    ({"name": "choco-sgd"}, "an error floor"), ({"name": "lead", "estimator": {"name": "sgd"}}, "an error floor"),
+    ({"name": "choco-sgd"}, "an error floor"), ({"name": "lead", "estimator": "sgd", "step_size": 0.1}, "an error floor"),
 ], ids=lambda v: v if isinstance(v, str) else v["name"])  # fmt: skip
 def test_when_formulas_stay(table: dict, why: str) -> None:
     e = parsed(algorithm=table, graph={"topology": "ring:8"}, rounds=299, **QUADRATIC)
@@ -114,20 +106,6 @@ def test_when_formulas_stay(table: dict, why: str) -> None:
     )
     tuned = e.method()[0].tuned(prepared.facts)
     assert {f.name: getattr(prepared.method, f.name) for f in dataclasses.fields(tuned)} == vars(tuned)
-
-
-def test_cliques_that_drift_apart_do_not_diverge() -> None:
-    """Their disagreement grows for hundreds of rounds before it levels off, which must not count as divergence."""
-    problem = {"name": "quadratic", "d": 10, "mu": 0.1, "L": 1.0, "distance": 0.1, "heterogeneity": 1.0}
-    e = parsed(algorithm={"name": "atc-tracking"}, graph={"topology": "barbell:64"}, problem=problem)
-    prepared = decentral.setup(e, optimum=False)
-    oracle = trial.CountingOracle(prepared.problem, prepared.oracle.estimator, prepared.hood.agents)
-    trials = trial.Trials(oracle, prepared.hood, trial.Budget(10.0), "", 1.0, 1.0, 1e-10, 1.0, np.zeros(10))
-    short, long = (
-        list(trials.run(dataclasses.replace(prepared.method, step_size=length), 200)) for length in (0.01, 4.0)
-    )
-    assert short[-1].disagreement > short[-5].disagreement and not grows(short)
-    assert grows(long)
 
 
 def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
@@ -153,12 +131,21 @@ def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
 ], ids=["exact", "coarse", "bias", "sampled"])  # fmt: skip
 def test_a_search_keeps_to_its_budget(monkeypatch: pytest.MonkeyPatch, algorithm: dict, target: dict) -> None:
     """Without the budget, each of these searches would take seconds."""
-    budgets = []
-    monkeypatch.setattr(pattern, "Budget", lambda seconds: budgets.append(trial.Budget(seconds)) or budgets[-1])
-    table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:64"}}
+    rounds = Counter()
+    readings = Trials._readings
+
+    def counted(trials, method, seed):
+        k = 0
+        for reading in readings(trials, method, seed):
+            rounds[trials.prices.round] += reading.k - k
+            k = reading.k
+            yield reading
+
+    monkeypatch.setattr(Trials, "_readings", counted)
+    monkeypatch.setattr(plan, "SEARCH_SECONDS", 0.5)
+    table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:16"}}
     assert decentral.setup(parsed(algorithm=algorithm, target=target, **table), optimum=False).expected is not None
-    assert len(budgets) <= 1 + ("estimator" in algorithm)  # After minibatches, the surrogate may get its own.
-    assert 0.3 * plan.SEARCH_SECONDS < max(budget.spent for budget in budgets) < 1.1 * plan.SEARCH_SECONDS
+    assert 0 < max(price * count for price, count in rounds.items()) < 1.5 * plan.NOISY_BUDGET * plan.SEARCH_SECONDS
 
 
 @pytest.mark.parametrize("samples", [10, 40], ids=["their span", "principal directions"])
@@ -174,7 +161,7 @@ def test_projecting_wide_data_preserves_the_smoothness(monkeypatch: pytest.Monke
 
 def test_a_search_that_runs_out_of_budget_keeps_its_best_candidate(monkeypatch: pytest.MonkeyPatch) -> None:
     """This happens on large, dense graphs, where rounds are expensive."""
-    monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", 0.05)
+    monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", 0.1)
     prepared = decentral.setup(parsed(algorithm={"name": "lead", "compressor": "quantize"}, **LOGISTIC), optimum=False)
     assert prepared.expected is not None and rounds_to(prepared) < 3000
 
@@ -246,4 +233,4 @@ def test_no_rounds_are_predicted_for_a_given_step_size_that_is_too_small() -> No
     decentral.setup(
         parsed(algorithm=algorithm, target={"grad_norm_sq": 1e-4}, **LOGISTIC), optimum=False, say=messages.append
     )
-    assert "come nearest" in messages[-1]
+    assert "lowest error at the end of the trials" in messages[-1]

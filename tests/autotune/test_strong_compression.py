@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import decentral
+from decentral.autotune.candidate import NoValues
 from tests.all_cases import long
 from tests.autotune import against_grid
 
@@ -49,7 +50,7 @@ def test_auto_does_not_lose_to_the_grid(seed):
 def unsearched(monkeypatch, tmp_path):
     """A case that diverges with the mixing of the formulas, if they take top-k for exact."""
     monkeypatch.setattr("decentral.autotune.measured_error.on_first_vectors", lambda setup, facts: facts)
-    monkeypatch.setattr("decentral.autotune.plan.TRIAL_LENGTHS", (10**6,))
+    monkeypatch.setattr("decentral.autotune.searches.Searches.first", lambda self: NoValues.NO_TRIALS)
     keys = against_grid.case(26)
     keys["algorithm"]["compressor"] = "top-k:1"
     return keys | {"out": str(tmp_path)}

@@ -7,18 +7,14 @@ import os
 from contextlib import ExitStack
 from pathlib import Path
 
-import numpy as np
 import pytest
 
-from decentral import experiment, host
-from decentral.autotune import advice, compression
+from decentral import host
 from decentral.cli import cluster
-from decentral.cli.cluster import compressor, folders, links, machines, transport
+from decentral.cli.cluster import folders, links, machines, transport
 from decentral.cli.cluster.report import Report
-from decentral.compressors.auto import Auto
 from decentral.launcher import launched
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation.prepare import setup
 from tests.commands import Command
 from tests.support.mpirun import MPIRUN, mpirun
 
@@ -119,24 +115,6 @@ def test_read_only_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert report.errors == report.warnings == [f"cannot write to {tmp_path} (Read-only file system). Remedy"]
     with ExitStack() as cleanup:
         assert not folders._sees(other, folders._mark(tmp_path, cleanup))
-
-
-@pytest.mark.core
-def test_the_suggestion_follows_the_network(monkeypatch: pytest.MonkeyPatch) -> None:
-    def timed(method, oracle, graph, weights):
-        """1 ns per entry without compression, and 3 ns with it."""
-        seconds = graph.n_agents * oracle.d * (1e-9 if method.compressor.name == "identity" else 3e-9)
-        return np.array([seconds, *measured(method, oracle, graph, weights)[1:]])
-
-    measured, reference = advice._round, experiment.parse(compressor.REFERENCE)
-    monkeypatch.setattr(advice, "_round", timed)
-    monkeypatch.setattr(advice, "LONG", 1024)
-    made = setup(reference, ranks=Ranks(), optimum=False, formulas=True)
-    for bandwidth, name in (1e11, "identity"), (25e6, "eden"):
-        network = Auto(1e-5, bandwidth)
-        found = advice.by_size(reference.method()[0], made.facts, made.graph, made.weights, network, [10**6])[10**6]
-        assert compression.choose(found).table["name"] == name
-    assert found[0].seconds == pytest.approx(2 * 4e6 / 25e6, rel=0.01)  # a vector to each of two neighbors
 
 
 @pytest.mark.core

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
 from decentral.cli.printing import Printer
 from decentral.storage.run_record import RunRecord
@@ -40,7 +40,7 @@ def test_the_header_has_the_settings_and_no_defaults(printed):
 
 
 def test_a_restart_prints_only_the_lines_that_change(printed, monkeypatch):
-    monkeypatch.setattr(strategies, "search", lambda *_: Candidate({"step_size": 500.0}))
+    monkeypatch.setattr(search, "search", lambda *_: Candidate({"step_size": 500.0}))
     out = printed("--set", "algorithm.step_size=auto", "--set", "rounds=100")
     labels = [line.split()[0] for line in out.splitlines()]
     assert labels.count("method") > 1

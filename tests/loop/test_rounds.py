@@ -11,7 +11,7 @@ import pytest
 
 import decentral
 from decentral import algorithms, experiment
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.errors import ConfigError
 from decentral.loop import Setup
 from decentral.problems.linear_models import Logistic
@@ -127,8 +127,8 @@ def test_the_optimum_is_found_where_rounding_takes_the_least_curvature_below_zer
 def test_another_seed_inherits_what_it_does_not_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """The optimum and the steps, which take longest; not where the problem or the data of an agent are others."""
     tried: list[object] = []
-    choose = strategies.search
-    monkeypatch.setattr(strategies, "search", lambda *given: (tried.append(given), choose(*given))[1])
+    choose = search.search
+    monkeypatch.setattr(search, "search", lambda *given: (tried.append(given), choose(*given))[1])
 
     def made(l2: float, split: str, seed: int) -> Setup:
         table = {"data": {"name": "wine", "split": split}, "problem": {"name": "softmax", "l2": l2}, "seed": seed}

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import time
-
 import networkx as nx
 import numpy as np
 import pytest
 
 from decentral import kernels
 from decentral.algorithms.base import PLAIN
-from decentral.cli.bench.auto import Emulated
 from decentral.compressors import build as compressor
 from decentral.errors import NonFiniteError, TransportError
 from decentral.graph import Graph, mixing
@@ -311,18 +308,6 @@ def test_a_lost_payload_arrives_as_zeros_and_only_there() -> None:
     assert lost.heads(known).ravel().tolist() == [2, 0, 3, 2]  # agent 1 does not see x_0
     z = np.arange(1.0, 5.0)[:, None]
     assert lost.exchange(lost.along_arcs(PLAIN, z, 0)).ravel().tolist() == [2, 0, 4, 3]
-
-
-def test_an_emulated_network_takes_its_time_and_changes_nothing() -> None:
-    graph = nx.cycle_graph(5)
-    g = Graph.from_networkx(graph)
-    slow, plain = Emulated(g, mixing(g), latency=2e-3, bandwidth=1e6), hood_of(graph)
-    x = np.random.default_rng(4).normal(size=(5, 500))
-    start = time.perf_counter()
-    known = slow.exchange(slow.to_neighbors(PLAIN, x, 0))
-    assert time.perf_counter() - start >= 2 * (2e-3 + (500 * 8 + HEADER) / 1e6)
-    np.testing.assert_array_equal(known, plain.exchange(plain.to_neighbors(PLAIN, x, 0)))
-    assert slow.wire_bytes == plain.wire_bytes
 
 
 def test_messages_of_one_size_are_counted_by_their_own_compressor() -> None:

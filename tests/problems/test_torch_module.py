@@ -449,20 +449,14 @@ def test_bad_values(
     assert not list(Path(".").glob("results/*/final.npz"))
 
 
-@pytest.mark.parametrize("seconds", [60.0, 0.0])
 @pytest.mark.usefixtures("short_search")
-def test_auto_measures_a_module(
-    config: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, seconds: float
-) -> None:
-    """From the module's own start; where its progress is not measured, none and 8 bits alone are compared."""
-    monkeypatch.setattr("decentral.autotune.compression.SECONDS", seconds)
+def test_auto_compares_8_bits_with_none_for_a_module(config: Path, capfd: pytest.CaptureFixture[str]) -> None:
     compressor = 'algorithm.compressor={name="auto", latency=1e-6, bandwidth=1e3}'
-    # F falls tenfold
     fast = ["rounds=200", "algorithm.name=lead", "algorithm.step_size=5.0", "algorithm.estimator=full"]
     assert main(["run", str(config), *(part for o in (compressor, *fast) for part in ("--set", o))]) == 0
     out = "".join(capfd.readouterr())
-    assert out.count("ms per round") == (4 if seconds else 2)
-    assert ("assumed to need as many rounds" in out) == (not seconds)
+    assert out.count("ms per round") == 2
+    assert "assumed to need as many" in out
     (run,) = Path("results").glob("*/run.json")
     assert json.loads(run.read_text())["parameters"]["compressor"]["name"] == "quantize"
 

@@ -10,7 +10,7 @@ import numpy as np
 
 import decentral
 from decentral import algorithms, experiment
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
@@ -155,7 +155,7 @@ def lost_agent(folder, monkeypatch, method, **keys):
 
 def restart(folder, monkeypatch, method, **keys):
     """The search returns a step size with which the models grow beyond all bounds before the first rows are written."""
-    monkeypatch.setattr(strategies, "search", lambda *_: Candidate({"step_size": 3.0}, 1e5, None))
+    monkeypatch.setattr(search, "search", lambda *_: Candidate({"step_size": 3.0}, 1e5, None))
     monkeypatch.setattr("decentral.runner.running.attempt.FLUSH", np.inf)
     method = method | {"step_size": "auto"}
     keys |= {"rounds": 40}

@@ -13,7 +13,7 @@ import numpy as np
 
 import decentral
 from decentral.autotune.candidate import Candidate
-from decentral.autotune.strategies import search
+from decentral.autotune.search import search
 from decentral.neighborhood.ranks import Ranks
 
 ranks = Ranks.start()
@@ -50,7 +50,7 @@ def measure(name, *runs, steps=()):
     """`runs` are the keys of each call, which resumes the one before. `steps` are the step sizes of the attempts."""
     with ExitStack() as stack:
         if steps:
-            stack.enter_context(patch("decentral.autotune.strategies.search", partial(search_in_vain, steps[0])))
+            stack.enter_context(patch("decentral.autotune.search.search", partial(search_in_vain, steps[0])))
             stack.enter_context(patch("decentral.autotune.draft.safer", lambda *given: {"step_size": steps[given[-1]]}))
             stack.enter_context(patch("decentral.autotune.plan.MAX_RESTARTS", len(steps) - 1))
         before = socket_bytes()

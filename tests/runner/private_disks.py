@@ -321,7 +321,7 @@ def best_attempt():
     keys = {"rounds": "auto", "graph": "ring:6", "algorithm": "nids", "target": {"grad_norm_sq": 1e-12}, "l2": 0.01}
     keys["data"] = {"name": "breast-cancer", "split": "sorted"}
     with (
-        patch("decentral.autotune.strategies.search", lambda *_: Candidate({"step_size": 8.0}, 50.0, None)),
+        patch("decentral.autotune.search.search", lambda *_: Candidate({"step_size": 8.0}, 50.0, None)),
         patch("decentral.autotune.draft.safer", lambda *_: {"step_size": 1e9}),
         patch("decentral.autotune.plan.MAX_RESTARTS", 1),
     ):

@@ -57,7 +57,7 @@ def worst(models):
 def ladder(monkeypatch, *step_sizes):
     """Make these the step sizes of the attempts."""
     monkeypatch.setattr(
-        "decentral.autotune.strategies.search", lambda *_: Candidate({"step_size": step_sizes[0]}, 50.0, None)
+        "decentral.autotune.search.search", lambda *_: Candidate({"step_size": step_sizes[0]}, 50.0, None)
     )
     monkeypatch.setattr(draft, "safer", lambda method, facts, values, n: {"step_size": step_sizes[n]})
     monkeypatch.setattr("decentral.autotune.plan.MAX_RESTARTS", len(step_sizes) - 1)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import decentral
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
 from decentral.metrics import snapshots
 from decentral.neighborhood.ranks import Ranks
@@ -34,7 +34,7 @@ def kill_everywhere(ending, folder, ranks, monkeypatch):
     if ending == "reaches its target row by row":
         monkeypatch.setattr(snapshots, "MOST", 1)
     if ending == "restarts":
-        monkeypatch.setattr(strategies, "search", lambda *_: Candidate({"step_size": 8.0}, 20.0, None))
+        monkeypatch.setattr(search, "search", lambda *_: Candidate({"step_size": 8.0}, 20.0, None))
     if ending == "is extended":
         decentral.run(decentral.parse(e.table() | {"rounds": 8}), ranks=ranks)
 

@@ -22,7 +22,7 @@ GOSSIP = [name for name in algorithms.NAMES if not algorithms.load(name).common 
 @pytest.fixture(autouse=True)
 def no_search(monkeypatch):
     """The formulas for the step sizes suffice, and take no time."""
-    monkeypatch.setattr("decentral.autotune.strategies.search", lambda *_: NoValues.DIVERGED)
+    monkeypatch.setattr("decentral.autotune.search.search", lambda *_: NoValues.DIVERGED)
 
 
 @pytest.fixture

@@ -114,7 +114,7 @@ import sys
 from dataclasses import dataclass
 from decentral import cli
 from decentral.algorithms.lead import LEAD
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
 
 @dataclass(frozen=True)
@@ -125,7 +125,7 @@ class Overflows(LEAD):
         return super().round(s, k, hood, oracle)
 
 if __name__ == "__main__":
-    strategies.search = lambda *_: Candidate({"step_size": 0.1}, 1e5, None)
+    search.search = lambda *_: Candidate({"step_size": 0.1}, 1e5, None)
     sets = ["algorithm.name=overflows.py:Overflows", "algorithm.compressor=quantize", f"out={sys.argv[1]}"]
     sys.exit(cli.main(["run", "small.toml", *(part for key in sets for part in ("--set", key))]))
 """

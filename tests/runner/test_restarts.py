@@ -10,7 +10,7 @@ import pytest
 
 import decentral
 from decentral import experiment, runner
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
 from decentral.metrics import rows as metrics
 from decentral.preparation import cache
@@ -35,7 +35,7 @@ def parsed(**tables: object) -> experiment.Experiment:
 
 def test_a_run_that_diverges_with_tried_steps_starts_again_by_formula(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(
-        strategies,
+        search,
         "search",
         lambda *args: Candidate({"step_size": 50.0, "mixing_step": 1.0, "reference_step": 0.5}, 20.0, None),
     )
@@ -73,7 +73,7 @@ def test_a_run_that_diverges_with_tried_steps_starts_again_by_formula(tmp_path, 
 def test_a_run_that_the_noise_of_messages_drives_apart_mixes_less(tmp_path, monkeypatch) -> None:
     """No step_size helps there."""
     monkeypatch.setattr(
-        strategies,
+        search,
         "search",
         lambda *args: Candidate({"step_size": 0.5, "mixing_step": 0.6, "reference_step": 0.2}, 900.0, None),
     )
@@ -98,7 +98,7 @@ def test_a_run_that_is_stopped_before_it_begins_again_is_not_over(tmp_path, monk
     def interrupt(*how: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(strategies, "search", lambda *args: Candidate(SWINGS, 1e5, None))
+    monkeypatch.setattr(search, "search", lambda *args: Candidate(SWINGS, 1e5, None))
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr("decentral.autotune.restarts.describe", interrupt)
         decentral.run(swinging(tmp_path), watch=runner.Silent())
@@ -110,7 +110,7 @@ def test_a_signal_that_comes_as_the_steps_fail_is_not_forgotten(tmp_path, monkey
         signal.raise_signal(signal.SIGTERM)
         return Ending(Reason.STALLED, row["round"], "it has stalled")
 
-    monkeypatch.setattr(strategies, "search", lambda *args: Candidate(SWINGS, 1e5, None))
+    monkeypatch.setattr(search, "search", lambda *args: Candidate(SWINGS, 1e5, None))
     monkeypatch.setattr(health.Cycle, "check", stuck)
     outcome, said = heard(swinging(tmp_path))
     assert outcome.exit_status == 143 and "restarted" not in said
@@ -134,7 +134,7 @@ def swinging(out: object, **tables: object) -> experiment.Experiment:
 def test_a_run_whose_error_grows_again_slows_its_reference_and_says_so(tmp_path, monkeypatch) -> None:
     """Long before the rounds that were expected, and without ever being far above its start."""
     monkeypatch.setattr(course, "STALL_WARM_UP", 10**6)  # It would otherwise be found stalled first.
-    monkeypatch.setattr(strategies, "search", lambda *args: Candidate(SWINGS, 1e5, None))
+    monkeypatch.setattr(search, "search", lambda *args: Candidate(SWINGS, 1e5, None))
     outcome, told = heard(swinging(tmp_path))
     said = told.splitlines()
     numbers = outcome.record["parameters"]
@@ -154,7 +154,7 @@ def test_a_run_whose_error_grows_again_slows_its_reference_and_says_so(tmp_path,
 
 @pytest.mark.slow
 def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(strategies, "search", lambda *args: Candidate(SWINGS, 1e5, None))
+    monkeypatch.setattr(search, "search", lambda *args: Candidate(SWINGS, 1e5, None))
     monkeypatch.setattr("decentral.autotune.plan.STRONG_RESTARTS", 0)
     whole = decentral.run(swinging(tmp_path / "whole"), watch=runner.Silent())
     decentral.run(swinging(tmp_path / "parts", rounds=whole.rounds - 20), watch=runner.Silent())
@@ -164,7 +164,7 @@ def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypat
 
 def test_a_few_rows_of_an_error_that_swings_end_no_run(tmp_path, monkeypatch) -> None:
     """Round 100 alone stands for the rounds from 64 to 128, and the error may pass zero there."""
-    monkeypatch.setattr(strategies, "search", lambda *args: Candidate({"step_size": 0.01}, 1e5, None))
+    monkeypatch.setattr(search, "search", lambda *args: Candidate({"step_size": 0.01}, 1e5, None))
     flush = metrics.Metrics.flush
 
     def dipping(self: metrics.Metrics, limit: float) -> list:
@@ -179,7 +179,7 @@ def test_a_run_that_stays_where_it_is_begins_again_with_shorter_steps(
     tmp_path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Steps of 5 / L end in a cycle, which no quadratic copy of a logistic loss knows of."""
-    monkeypatch.setattr(strategies, "search", lambda *how: Candidate({"step_size": 5.0}, 50.0, None))
+    monkeypatch.setattr(search, "search", lambda *how: Candidate({"step_size": 5.0}, 50.0, None))
     problem, data = {"name": "logistic", "l2": 0.01}, {"name": "breast-cancer", "split": "sorted"}
     table = {
         "rounds": 1000,
@@ -203,7 +203,7 @@ def test_a_resumed_run_continues_down_the_ladder_of_step_sizes(tmp_path, monkeyp
         limit = {0.4: 10, 0.2: 50}.get(self.course.setup.parameters["step_size"])
         return Ending(Reason.STALLED, k, "it has stalled") if k == limit else None
 
-    monkeypatch.setattr(strategies, "search", lambda *how: Candidate({"step_size": 0.4}, 50.0, None))
+    monkeypatch.setattr(search, "search", lambda *how: Candidate({"step_size": 0.4}, 50.0, None))
     monkeypatch.setattr(cache, "_last", cache.Cache())
     monkeypatch.setattr(health.Cycle, "check", fails)
     table = QUADRATIC | {"algorithm": "nids", "graph": "ring:4", "out": str(tmp_path), "record": {"every": 5}}
@@ -240,9 +240,7 @@ def test_an_error_before_the_first_round_is_recorded(tmp_path, monkeypatch):
 
 def test_a_restart_takes_back_an_over_relaxed_mixing_step(tmp_path, monkeypatch):
     """On this ring, a mixing step above 2 is unstable with every step size."""
-    monkeypatch.setattr(
-        strategies, "search", lambda *how: Candidate({"step_size": 0.5, "mixing_step": 3.5}, 500.0, None)
-    )
+    monkeypatch.setattr(search, "search", lambda *how: Candidate({"step_size": 0.5, "mixing_step": 3.5}, 500.0, None))
     monkeypatch.setattr(cache, "_last", cache.Cache())
     e = parsed(**QUADRATIC, algorithm="lead", graph="ring:8", out=str(tmp_path), target={"grad_norm_sq_worst": 1e-8})
     attempts = heard(e)[0].record["attempts"]

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import strategies
+from decentral.autotune import search
 from decentral.autotune.candidate import Candidate
 from decentral.errors import ConfigError, RunWarning
 from decentral.neighborhood.ranks import Ranks
@@ -417,7 +417,7 @@ def test_round_0_of_a_warm_start_is_evaluated_at_x0():
 
 @pytest.mark.parametrize(("rounds", "first"), [(17, 0), (22, 20)])
 def test_a_restart_that_a_shorter_run_may_not_make_is_not_continued(rounds, first, monkeypatch):
-    monkeypatch.setattr(strategies, "search", lambda *_: Candidate({"step_size": 40.0}, 20.0, None))
+    monkeypatch.setattr(search, "search", lambda *_: Candidate({"step_size": 40.0}, 20.0, None))
     monkeypatch.setattr(cache, "_last", cache.Cache())
     table = {"graph": "star:4", "problem": "quadratic", "algorithm": "nids", "record": {"checkpoint": 5}}
     run(table | {"rounds": 40}, Mishap("crash", 23))  # The third attempt has failed in round 20.

@@ -19,7 +19,9 @@ def short_search(monkeypatch):
     monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", plan.SEARCH_SECONDS / 8)
     monkeypatch.setattr("decentral.autotune.climb.RATE_GRADIENTS", (3, 6))
     monkeypatch.setattr(constants, "RATE_ROUNDS", 2)
-    monkeypatch.setattr(plan, "TRIAL_LENGTHS", (6, *plan.TRIAL_LENGTHS))
+    monkeypatch.setattr(plan, "LEAST_ROUNDS", plan.LEAST_ROUNDS / 8)
+    monkeypatch.setattr(plan, "LEAST_PASSES", plan.LEAST_PASSES / 8)
+    monkeypatch.setattr(plan, "SHORT_RUN", 6)
     monkeypatch.setattr("decentral.autotune.plan.REFINING_ROUNDS", 6)
 
 
