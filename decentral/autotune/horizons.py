@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 
 from decentral.algorithms.amplifiers import STEP, is_strong, mixing_field
 from decentral.autotune import compass, moves
@@ -105,7 +106,8 @@ def _improved(scorer: CompleteRuns, starts: Sequence[Values], is_last: bool = Fa
     """Move on from the best of the starts. If they all diverge, step back from the last."""
     start = _best_of(scorer, starts)
     if start is None:  # A given value may need a smaller one of another key.
-        start = _best_of(scorer, [{**starts[0], key: starts[0][key] / 4} for key in scorer.space.fields])
+        lowered = product((starts[0], starts[-1]), scorer.space.fields, (4, 16))
+        start = _best_of(scorer, [{**point, key: point[key] / divisor} for point, key, divisor in lowered])
     points = scorer.space.steps_back(starts[-1]) if start is None else [start.values]
     coarse, *fine = moves.directions(scorer.space)
     best = compass.search(points, [coarse], scorer, FAILED)

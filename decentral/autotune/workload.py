@@ -52,6 +52,8 @@ from decentral.problems.device_samples import needs_whole_batches
 STRETCH = 1.5
 """The factor on (1). On our data sets, the fewest rounds lie between the factors 1 and 2."""
 LEAST_ROOM = 1 / 16
+LEAST_SQUARES_ROOM = 0.6
+"""The most room if a sample's curvature is L_max everywhere. With nearly orthogonal samples, 0.85 has diverged."""
 RING_EIGENVALUE = 4 / 3
 """λ_max(I − W) of a ring. A matrix with a smaller one mixes more slowly, because the mixing step stays at most 1."""
 UNEVEN = 2.0
@@ -193,7 +195,7 @@ def _step_limits(searches: Searches, batch: int | None, exact_step: float, lengt
         return StepLimits(exact_step, steps=0)
 
     step_batch = batch or COMPILED_BATCH
-    noisy_step = min(exact_step, _stable_step(facts, step_batch))
+    noisy_step = min(exact_step, _stable_step(searches, step_batch))
     steps = math.ceil(_samples(searches, length / noisy_step, noisy_step, rate) / step_batch)
     if batch is not None:
         return StepLimits(noisy_step, max(steps, math.ceil(_samples_to_extrapolate(searches) / batch)))
@@ -270,19 +272,24 @@ def _samples_to_extrapolate(searches: Searches) -> int:
 
 def _stable_batch(searches: Searches, step_size: float) -> float:
     """Return the second term of (2) for one step. A stable step may exceed 2/L, because L only bounds the curvature."""
-    facts = searches.facts
-    relative_step = min(step_size * facts.L, 2)
+    relative_step = min(step_size * searches.facts.L, 2)
     room = 1 - relative_step / 3
-    if (
-        searches.experiment.problem["name"] == "least-squares"
-    ):  # Its curvature is L everywhere, so 2/L is a sharp limit.
-        room = min(room, max(2 - relative_step, LEAST_ROOM))
-    return step_size * facts.L_max / room
+    if _is_least_squares(searches):  # Its curvature is L everywhere, so 2/L is a sharp limit.
+        room = min(room, max(2 - relative_step, LEAST_ROOM), LEAST_SQUARES_ROOM)
+    return step_size * searches.facts.L_max / room
 
 
-def _stable_step(facts: Facts, batch: int) -> float:
+def _stable_step(searches: Searches, batch: int) -> float:
     """Return the step size whose `_stable_batch` this is, away from the stability limit."""
-    return max(batch / (facts.L_max + batch * facts.L / 3), batch / (3 * facts.L_max))
+    facts = searches.facts
+    step_size = max(batch / (facts.L_max + batch * facts.L / 3), batch / (3 * facts.L_max))
+    if _is_least_squares(searches):
+        return min(step_size, LEAST_SQUARES_ROOM * batch / facts.L_max)
+    return step_size
+
+
+def _is_least_squares(searches: Searches) -> bool:
+    return bool(searches.experiment.problem["name"] == "least-squares")
 
 
 def _curvature(searches: Searches) -> Curvature:
