@@ -270,7 +270,7 @@ def _options(path: str, params: dict[str, Any]) -> Options:
     if "source" in params or params.get("mask"):
         if params.get("format", "edges") != "edges":
             raise GraphError(f'graph file "{path}": source, target and mask apply only to edge lists; leave out format')
-        return Options(**params | {"format": "edges"})
+        return replace(Options(**params), format="edges")
     return Options(**params)
 
 

@@ -165,7 +165,7 @@ def on_short_rows(method: Any, estimator: Any, problem: Any) -> Setup:
         method = replace(method, parts=parts)
     pair = Graph(2, np.array([0, 1]), np.array([1, 0]), "path:2")
     hood = InProcess(pair, mixing(pair, "lazy"), dtype=dtype)
-    constants = {"L": 1.0, "mu": 0.01, "L_max": 1.0, "samples": float(problem.sizes[0])}
+    constants: dict[str, Any] = {"L": 1.0, "mu": 0.01, "L_max": 1.0, "samples": float(problem.sizes[0])}
     facts = Facts(d=d, estimator=estimator.name, **constants | graph_facts(hood))
     return Setup(method, hood, Oracle(noise, estimator, hood.agents), facts=facts)
 

@@ -133,11 +133,12 @@ class RankCosts:
         if exchanges_mean(self.method):
             return False
         compressor = compressor_of(self.method)
+        agents = int(self.agents.sum())
         if compressor.name != "identity" and hasattr(self.method, "compress_down"):
             part = self.footprint.d // parts_of(self.method)
             back = down_compressor(self.method)
-            return not divides_mean(compressor, back, part, self.footprint.dtype, self.agents.sum(), self.ranks)
-        is_small = self.agents.sum() * self.footprint.model / parts_of(self.method) <= SMALL_MEAN
+            return not divides_mean(compressor, back, part, self.footprint.dtype, agents, self.ranks)
+        is_small = agents * self.footprint.model / parts_of(self.method) <= SMALL_MEAN
         return is_small or compressor.name != "identity" or isinstance(self.method, algorithms.SparseLoCo)
 
     def lines(self, e: Experiment, rounds: int, spacing: int, averages_start: bool) -> list[str]:

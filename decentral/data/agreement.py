@@ -281,5 +281,6 @@ def standardization(sites: Iterable[Summary]) -> tuple[Array, Array]:
         rows += site["rows"]
         total += site["rows"] * (site["mean"] - origin)
     mean = origin + total / rows
-    deviation = np.sqrt(sum(site["squares"] + site["rows"] * (site["mean"] - mean) ** 2 for site in sites) / rows)
+    squares: Any = sum(site["squares"] + site["rows"] * (site["mean"] - mean) ** 2 for site in sites)
+    deviation = np.sqrt(squares / rows)
     return mean, np.where(is_rounding(deviation, mean), 0.0, deviation)

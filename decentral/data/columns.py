@@ -186,7 +186,7 @@ def not_a_number(table: TypedTable, position: int, is_target: bool = False) -> s
     has_numeric_rows = 2 * column.by_row(numeric, False).sum() >= column.by_row(present, False).sum()
     if not len(wrong) or not (is_target or 2 * sum(numeric) >= sum(present) or has_numeric_rows):
         return ""
-    cell = " ".join(column.cell(wrong[0]).split())[:40]
+    cell = " ".join(column.cell(int(wrong[0])).split())[:40]
     kind = next((kind for kind, pattern in KINDS.items() if pattern.match(cell)), "")
     what = f"is {kind}" if kind else "is not a finite number"
     if is_target:
@@ -197,7 +197,7 @@ def not_a_number(table: TypedTable, position: int, is_target: bool = False) -> s
             what += " without units or thousands separators"
     if wrong.tolist() == [0] and not table.source.header:
         what += ", or set data.header = true"
-    return f'{table.where(wrong[0], position)}: "{cell}" {what}'
+    return f'{table.where(int(wrong[0]), position)}: "{cell}" {what}'
 
 
 def _fault(table: TypedTable, position: int, rules: Rules) -> str:
@@ -323,8 +323,9 @@ def _labels(table: TypedTable, roles: Roles) -> Array:
     words = np.flatnonzero(column.by_row((not is_number(value) for value in column.texts), False))
     measured = len(column.texts) > 20 and all(map(NUMERIC.match, column.texts))
     if len(words) and (measured or 2 * len(words) < len(column.cells)):
+        row = int(words[0])
         table.source.note(
-            f'{table.where(words[0], roles.label)}: "{column.cell(words[0])}" is not a plain number, '
+            f'{table.where(row, roles.label)}: "{column.cell(row)}" is not a plain number, '
             "so all labels are read as names of classes"
         )
     return _texts(column)

@@ -269,7 +269,7 @@ def pictures(folder: Path, size: int = 32, on_demand: bool = False) -> Raw:
     notes = tuple(f"images such as {file} {caution}" for caution, file in examples.items() if caution)
 
     def read(index: Array) -> Array:
-        X = np.empty((len(index), 3, size, size), pixels.TYPES[unit])
+        X: Array = np.empty((len(index), 3, size, size), pixels.TYPES[unit])
         for place, file in zip(X, (files[i] for i in index), strict=True):
             with opened(file) as picture:
                 own_unit = pixels.unit_of(picture)

@@ -139,7 +139,7 @@ def by_classes(dataset: Dataset, agents: int, seed: int, k: int = 2) -> Array:
                 f'split "classes" with k = {k}: {len(holders)} agents would share a class with only {size} of the rows: '
                 'give fewer agents or a smaller split.k, or use "dirichlet"'
             )
-        owner[order[dataset.y[order] == label]] = holders[_blocks(size, len(holders))]
+        owner[order[dataset.y[order] == label]] = holders[_blocks(int(size), len(holders))]
     return owner
 
 

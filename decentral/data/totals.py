@@ -154,7 +154,7 @@ def _uncalled_totals(table: TypedTable, samples: Array) -> Totals | None:
         if _tally(table, samples[[place]], np.delete(samples, place)).needs_no_caption():
             return Totals(samples[[place]], "holds the sums of the other rows")
     for place in np.flatnonzero(of_above >= fewest)[:FEWEST_SUMMED]:
-        places = _ends_of_blocks(table, samples, place)
+        places = _ends_of_blocks(table, samples, int(place))
         covers_table = len(places) > 1 and places[-1] >= len(samples) - 2
         if covers_table or len(places) > 2:
             summed = np.delete(samples[: places[-1] + 1], places)

@@ -327,9 +327,9 @@ def _in_coordinates(X: Array, ptr: Array, coordinates: AnyCoordinates, dtype: st
         from scipy.sparse import vstack
 
         parts: Any = list(blocks)
-        changed: Array = vstack(parts, format="csr")
-        return changed
-    changed = np.empty(X.shape, dtype)
+        stacked: Any = vstack(parts, format="csr")
+        return stacked
+    changed: Array = np.empty(X.shape, dtype)
     if in_file:
         changed = scratch.zeros(X.shape, np.dtype(dtype))
     height = max(1, lazy.BLOCK // X.shape[1])

@@ -67,7 +67,7 @@ def node_name(graph: Graph, agent: int) -> str:
 
 
 def ends(graph: Graph, arc: int) -> str:
-    return f"{node_name(graph, graph.tail[arc])} – {node_name(graph, graph.head[arc])}"
+    return f"{node_name(graph, int(graph.tail[arc]))} – {node_name(graph, int(graph.head[arc]))}"
 
 
 def column(columns: Mapping[str, list[Any]], name: str, key: str, kind: str) -> list[Any]:

@@ -336,7 +336,7 @@ class Graph:
             # all arcs that leave the front: ptr[i] … ptr[i+1]−1 for each of its agents i
             arcs = np.repeat(self.ptr[front] - (np.cumsum(count) - count), count) + np.arange(count.sum())
             reached = self.head[arcs]
-            level = distance[front[0]] + 1
+            level = int(distance[front[0]]) + 1
             reached = reached[distance[reached] < 0]
             distance[reached] = level
             front = reached if reached.size < 2 else _distinct(reached)

@@ -332,7 +332,7 @@ def of_entries(graph: Graph, dense: Floats) -> MixingMatrix:
     off = dense - np.diag(np.diag(dense))
     off[graph.tail, graph.head] = 0.0
     if np.any(off):
-        i, j = np.argwhere(off)[0]
+        i, j = np.argwhere(off)[0].tolist()
         raise GraphError(
             f'mixing matrix "given" has w[{i}, {j}] = {dense[i, j]:.9g}, but {graph.name} has no such edge'
         )

@@ -188,7 +188,7 @@ class TaskKind(ModuleKind):
         names = [f"test_{name}" for name in problem.test_names] or ["loss"]
         groups = {group: [name + group.removeprefix("test") for name in names] for group in TEST_GROUPS}
         known = [*TEST_GROUPS, "test_perplexity", *(name for group in groups.values() for name in group)]
-        columns = []
+        columns: list[str] = []
         for metric in e.metrics:
             if metric in e.test_metrics and metric not in groups:
                 if not problem.test_names:

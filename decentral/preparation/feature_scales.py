@@ -162,7 +162,7 @@ def _offsets(columns: Columns, dataset: Dataset) -> list[str]:
     chosen = np.flatnonzero(columns.varies & has_one_sign & (columns.mean**2 > OFF_CENTER**2 * variance))
     if not len(chosen):
         return []
-    names = [f"{_name(dataset, c)} ({columns.mean[c]:.4g} ± {np.sqrt(variance[c]):.2g})" for c in chosen[:NAMED]]
+    names = [f"{_name(dataset, int(c))} ({columns.mean[c]:.4g} ± {np.sqrt(variance[c]):.2g})" for c in chosen[:NAMED]]
     return [f"values are far from zero for their spread in {_enumerated(names, len(chosen))}"]
 
 

@@ -255,7 +255,7 @@ def load_problem(
         curvatures = cache.once("constants", lambda: _curvatures(problem, ranks))
         if by_smoothness(estimator):
             curvatures = *curvatures[:2], tickets_of(problem).smoothness
-        constants = _constants(curvatures, method, problem, hood)
+        constants: dict[str, Any] = _constants(curvatures, method, problem, hood)
         warnings = local.warnings
         for warning in warnings:  # F* and the search may take long on such features.
             log.warning(warning)

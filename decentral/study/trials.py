@@ -111,7 +111,7 @@ class Tuning:
             raise ConfigError(f'--network and --t-g do not affect the goal "{goal}": give --network and --for seconds')
         self.name = objects.shown(method).rpartition("/")[2].replace(".py:", "-").replace(":", "-")
         self.folder = trials_folder(e)
-        table = e.table() | {"out": str(self.folder), "name": self.name}
+        table: dict[str, Any] = e.table() | {"out": str(self.folder), "name": self.name}
         if goal not in COST_GOALS:
             metrics = list(dict.fromkeys([*e.record.metrics, goal]))
             table |= {"target": {}, "record": table["record"] | {"metrics": metrics}}
@@ -590,7 +590,8 @@ class Tuning:
         kinds = {path: self.optuna.distributions.json_to_distribution(text) for path, text in start["space"].items()}
         product = itertools.product(*(getattr(kind, "choices", ()) for kind in kinds.values()))
         every = [dict(zip(kinds, one, strict=True)) for one in product]
-        sets = [{}, *(trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal())]
+        sets: list[dict[str, Any]] = [{}]
+        sets += [trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal()]
         untried = [one for one in every if not any(one.items() <= (start["own"] | other).items() for other in sets)]
         return (len(every) if kinds else 0), untried
 

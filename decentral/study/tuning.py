@@ -342,7 +342,7 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
         if tuning.untuned != winner and (best.get("lucky") or not first.get("lucky")):
             cases.append(_case(tuning, tuning.untuned))
     file = folder / f"other-seeds-{_suffix(tunings)}.toml"
-    study = study_table(tunings) | {"seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
+    study: dict[str, Any] = study_table(tunings) | {"seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
     shared = {key: value for key, value in winners[0].table().items() if key != "algorithm"}  # each case has its own
     text = tomli_w.dumps(shared | {"out": given.out, "study": study})
     texts[file] = f"{header}# the best trial of each method, on seeds that were not used for tuning\n\n{text}"

@@ -521,9 +521,8 @@ def _draw(
             markers = {key: value for key, value in look.items() if key not in ("dashes", "markevery")}
             handles += panel.plot(x, y[1], linestyle="none", **markers)
             continue
-        handles += panel.plot(
-            x[kept], y[1, kept], **look | {"markevery": _marked(x[kept], right, logarithmic, *look["markevery"])}
-        )
+        marked: dict[str, Any] = {"markevery": _marked(x[kept], right, logarithmic, *look["markevery"])}
+        handles += panel.plot(x[kept], y[1, kept], **look | marked)
         if len(group.runs) > 1:
             panel.fill_between(
                 x[kept], y[0, kept], y[2, kept], color=look["color"], alpha=0.18, linewidth=0, zorder=1.5
@@ -574,7 +573,7 @@ def _format_y_axis(
         if level is not None:
             values = np.append(values, level)
         margin = 0.05 * (np.ptp(values) or abs(values[0]) or 1.0)
-        bottom = values.min() - margin
+        bottom = float(values.min() - margin)
         if metric.startswith(RATES):
             bottom = 0.0
         panel.set_ylim(bottom, values.max() + margin)
@@ -630,7 +629,8 @@ def _marked(x: FloatArray, right: float, logarithmic: bool, first: float, apart:
     """
     if not len(x):
         return []
-    places = (np.geomspace if logarithmic else np.linspace)(x[0], max(x[0], min(x[-1], right)), 101)
+    end = max(x[0], min(x[-1], right))
+    places = np.geomspace(x[0], end, 101) if logarithmic else np.linspace(x[0], end, 101)
     return sorted(
         {int(k) for k in np.searchsorted(x, places[round(100 * first) :: round(100 * apart)]).clip(max=len(x) - 1)}
     )

@@ -228,7 +228,7 @@ def resolution(run: Run, target: Mapping[str, float]) -> int:
     if not row or has_unknown_costs(run, target):
         return 0
     rounds = run.trace["round"]
-    last_miss = rounds[:row][_known_misses(run, target, row)].max(initial=0)
+    last_miss = float(rounds[:row][_known_misses(run, target, row)].max(initial=0))
     if _would_have_stopped(run, target):
         last_miss = max(last_miss, run.run_record.last_miss or 0)
     return int(rounds[row] - last_miss)

@@ -99,7 +99,7 @@ class Stopwatch:
         if 0 < position <= WINDOW:
             before = self._readings[-2]
             own = (reading.now - before.now) - (reading.waited - before.waited)
-            self.busy[position - 1] = max(self.busy[position - 1], own)
+            self.busy[position - 1] = max(float(self.busy[position - 1]), own)
         if self._exchanges % self._period:
             return None
         first, last = self._readings[0], self._readings[-1]

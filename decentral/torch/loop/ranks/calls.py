@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -78,7 +77,7 @@ class Group:
         every[...] = np.reshape(self.allgather(own), every.shape)
 
     def Allreduce(self, own: Array, total: Array) -> None:
-        total[...] = sum_by_columns(own.copy()[None], self.size, self._reduce_and_share, partial(np.sum, axis=0))[0]
+        total[...] = sum_by_columns(own.copy()[None], self.size, self._reduce_and_share, lambda x: x.sum(axis=0))[0]
 
     def _reduce_and_share(self, outgoing: list[Array], results: list[Array], reduce: Callable[[Array], Array]) -> None:
         own = reduce(np.array(self._all_to_all([rows[0] for rows in outgoing])))
