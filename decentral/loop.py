@@ -69,7 +69,7 @@ class Setup:
         placement: The rank of each agent, shape (N,).
         f_star: The optimal value F*, or None if it is unknown.
         parameters: The hyperparameters that `decentral.setup` chose, as recorded in run.json.
-        expected: Rounds that the step-size search predicts for reducing the error by ten orders of magnitude, or None.
+        expected: The rounds of the best trial of the step-size search, scaled to an error reduction by a factor of 1e10, or None.
         first: Rounds completed before agents crashed or were removed. The method then restarts, and counts rounds from here.
         schedule: The factor on the method's step size in each round, or None for a constant one.
         x_star: The minimizer, shape (d,), if the run records `distance_sq`.
@@ -160,7 +160,7 @@ class Setup:
 
     @property
     def forecast(self) -> str:
-        """The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or ""."""
+        """The result of the best trial in words, such as "120 rounds for gap = 1e-08", or ""."""
         return self.choice.forecast
 
     @property

@@ -208,7 +208,9 @@ class Draft(Choice):
                 open_keys, "none of the values that were tried converges. decentral tune --vary compares more"
             )
         elif values is None:
-            self._keep_default(open_keys, f"{self.searches.plan.why}. decentral tune --vary compares values")
+            plan = self.searches.plan
+            why = "the method has an error floor" if plan.has_noise_floor else plan.why
+            self._keep_default(open_keys, f"{why}. decentral tune --vary compares values")
         else:
             goal = f"the least modelled time with {modelled_choices.prices(self.searches)}"
             self.settle(values, Source.SEARCH, goal)

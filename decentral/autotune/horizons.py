@@ -22,7 +22,7 @@ TRIALS = 16
 """The budget pays for so many trials of the first length. Most of them end sooner."""
 SCREENING, FINALISTS = 8, 4
 """Many starts first get trials that are shorter by this factor, and then so many of them get full ones."""
-RESERVE = 0.3
+RESERVE = 0.15
 """The share of the budget that is kept for the longer trials, and for the confirmation."""
 NOISY_ROUNDS = 1000
 """The most rounds of a trial with `sgd`."""

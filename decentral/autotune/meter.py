@@ -117,6 +117,9 @@ class Meter:
             values["distance_sq"] = values["consensus"] + float(np.square(mean - self.optimum).sum())
         if not self.judges_agents:
             values |= self._errors_of(mean)
+            if self.spread_weight == 1:  # The same for every target.
+                spread = grad_norm_sq(self.problem, x[distances.argmax()])
+                return self._miss(values), spread / self.first_error, self._passes + 1
             spread = values["grad_norm_sq"] + self.L**2 * values["consensus"]
             return self._miss(values), spread / self.first_error, self._passes
 

@@ -34,7 +34,7 @@ ROUNDS_GAIN, ERROR_GAIN = 0.98, 0.85
 """A trial wins with less than these shares of the best one's rounds or error."""
 HOLD = 1.5
 """The mean model may merely pass through the optimum. So it must meet its target until this multiple of the rounds."""
-PACE = (0.35, 0.9)
+PACE = (0.5, 1.0)
 """The share of the best trial's digits that another must have gained, at the start and at the end of the best one."""
 WARM_UP = 30
 """No trial is behind before this round, since large step sizes start slowly."""

@@ -52,7 +52,10 @@ def search(subject: Subject, plan: Plan) -> Result:
     if testbed is None:
         return NoValues.AT_OPTIMUM
     if plan.place is Place.PROBLEM:
-        return _on_problem(testbed, method, plan)
+        found = _on_problem(testbed, method, plan)
+        is_complete = isinstance(found, Candidate) and not found.is_rough
+        if is_complete or not _has_slow_reference(method, subject.facts, plan):
+            return found
     found = _on_surrogate(testbed, method, plan)
     if isinstance(found, NoValues) or not plan.may_check:
         return found
@@ -100,6 +103,7 @@ def _spread_weight(plan: Plan) -> float:
 
 
 def _has_slow_reference(method: Method, facts: Facts, plan: Plan) -> bool:
+    """Whether an instability may take so long to show that only a trial which has reached the target counts."""
     return method.needs_slow_reference(facts) and not plan.rounds
 
 

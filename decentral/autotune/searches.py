@@ -92,7 +92,7 @@ class Searches:
         """Return the plan in a line, with what became of it."""
         if isinstance(found, NoValues) and found is not NoValues.NO_TRIALS:
             return f"{self.plan}; {found.value}, so the formulas stayed"
-        if isinstance(found, Candidate) and found.place == Place.PROBLEM.value and self.plan.may_check:
+        if isinstance(found, Candidate) and self.plan.place and found.place not in ("", self.plan.place.value):
             return f"{self.plan}; the last trials ran {found.place}"
         return str(self.plan)
 

@@ -12,7 +12,7 @@ from decentral.errors import ConfigError
 
 @dataclass(frozen=True)
 class Auto:
-    """The best of no compression, `quantize` with 8 and 4 bits, and `eden` with 2, measured when the run starts.
+    """The best of no compression, `quantize` with 8 and 4 bits, and `eden` with 2, chosen when the run starts.
 
     Args:
         latency: The seconds per message to assume. By default it is measured.

@@ -71,8 +71,8 @@ def test_the_measurement_does_not_change_results_or_counters(tmp_path: Path) -> 
 
 
 def test_a_resumed_run_keeps_its_choice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    order = iter([0.0, 1.0])  # the first call picks the first candidate, and a second call would pick the last
-    monkeypatch.setattr(compression, "choose", lambda found: found[0] if next(order) == 0 else found[-1])
+    seconds = iter([[1.0, 9.0, 9.0, 9.0], [9.0, 1.0, 1.0, 1.0]])  # A second choice would compress.
+    monkeypatch.setattr(round_times, "seconds_per_round", lambda *_: next(seconds))
     chosen = configured(tmp_path, "auto")
     interrupts = runner.Interrupts()
     with monkeypatch.context() as patch:

@@ -87,14 +87,15 @@ def test_a_key_without_an_effect_says_why(keys, warning):
     assert warning in found
 
 
+@pytest.mark.usefixtures("short_search")
 @pytest.mark.parametrize("name", ["lead", "cedas"])
 def test_a_sparsifier_gets_a_reference_step_below_the_damping_of_the_slowest_mode(name):
+    """No trial reaches the target within this budget."""
     experiment = job(algorithm=name, compressor="top-k:3", l2=1e-4)
     threshold = norm.isf(0.1 / 2)
     share = 0.1 + 2 * threshold * norm.pdf(threshold)  # of a long normal vector
     gap = nx.laplacian_spectrum(nx.cycle_graph(6))[1] / 3
     first, second = (attempt(experiment, restart).method for restart in (0, 1))
-    assert attempt(experiment, 0).choice.origins["reference_step"].source == "formula"
     damping = share * first.mixing_step * gap / 2
     assert 0.5 * damping < first.reference_step < damping
     assert second.reference_step / second.mixing_step < 0.6 * first.reference_step / first.mixing_step

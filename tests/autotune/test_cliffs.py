@@ -68,7 +68,8 @@ def test_saga_stays_below_the_limit_of_its_steepest_samples():
 
 
 def test_a_run_whose_error_fluctuates_restarts(monkeypatch):
-    monkeypatch.setattr(Searches, "first", lambda searches: Candidate({"step_size": 0.19}, expected=500.0))
+    beyond_limit = {"step_size": 0.19, "dual_step": 0.0454}
+    monkeypatch.setattr(Searches, "first", lambda searches: Candidate(beyond_limit, expected=500.0))
     outcome = run(STEEP_SAMPLES, SAGA)
     assert [attempt["reason"] for attempt in outcome.record["attempts"]] == ["stalled", "target_reached"]
     assert "search" not in {source for source, *_ in outcome.record["sources"].values()}
@@ -182,7 +183,9 @@ def test_a_restart_keeps_a_safe_over_relaxation(monkeypatch):
 
 
 @pytest.mark.parametrize(("rounds", "restart"), [(2000, 2000), (5000, 2060)])
-def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(rounds, restart):
+def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(monkeypatch, rounds, restart):
+    stalling = {"dual_step": 0.05, "reference_step": 1.0, "relaxation": 0.1875}
+    monkeypatch.setattr(Searches, "first", lambda searches: Candidate(stalling, expected=1e5))
     keys = {
         "graph": "ring:6",
         "data": {"name": "synthetic", "features": 20, "samples": 40},

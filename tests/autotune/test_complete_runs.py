@@ -70,7 +70,7 @@ def test_a_trial_ends_at_the_target_at_divergence_or_behind_the_best():
 def test_an_unfinished_trial_is_ranked_by_its_error_and_not_by_its_rate():
     level, _ = trial(lambda k: 1e-5)
     falling, _ = trial(lambda k: 10 ** (-k / 200))
-    growing, _ = trial(lambda k: 10 ** (k / 100 - 14.8) + 2e-6)
+    growing, _ = trial(lambda k: 10 ** (k / 200 - 9.7) + 2e-6)
     assert not level.is_finished and level.clearly_beats(falling) and level.clearly_beats(growing)
 
 
