@@ -40,7 +40,7 @@ class Sdist(sdist):
 
 
 REPORT = ["matplotlib>=3.10.5", "jinja2>=3.1"]
-DATA = ["scikit-learn>=1.7.2"]
+DATA = ["scikit-learn>=1.10"]
 MPI = ["mpi4py>=4.1"]
 TORCH = ["torch>=2.10", "greenlet>=3.2.4", "safetensors>=0.5"]
 TUNE = ["optuna>=4.0"]
@@ -89,10 +89,10 @@ setup(
         "networkx>=3.2",
         "scipy>=1.16.1",
         "msgspec>=0.22",
-        "narwhals>=2.0",
+        "narwhals>=2.0.1",
         "rich>=13",
         "shtab>=1.14",
-        "threadpoolctl>=3",
+        "threadpoolctl>=3.5",
         "tomli-w>=1",
     ],
     extras_require={

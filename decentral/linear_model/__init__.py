@@ -4,7 +4,7 @@ Example:
     # mpirun -n 8 python fit.py
     from decentral.linear_model import LogisticRegression
 
-    model = LogisticRegression(C=1.0).fit(X, y)  # this rank's rows
+    model = LogisticRegression(alpha=1.0).fit(X, y)  # this rank's rows
     model.coef_, model.predict_proba(X_new)      # the pooled model, on every rank
 """
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from numbers import Real
 from typing import Any, Self
@@ -18,7 +19,7 @@ from decentral.linear_model.rows import Rows
 from decentral.linear_model.scikit_learn import ClassifierMixin
 from decentral.state import Array
 
-SOLVERS = ("lbfgs", "newton-cg", "newton-cholesky", "sag", "saga")
+SOLVERS = ("auto", "lbfgs", "newton-cd", "newton-cd-gram", "newton-cg", "newton-cholesky", "sag", "saga")
 IMPOSSIBLE = -40.0
 """The score of a class without weight. Its probability is then below the rounding error of the others."""
 
@@ -26,14 +27,15 @@ IMPOSSIBLE = -40.0
 class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc]
     """Logistic regression with an l2 penalty on the rows of all ranks, multinomial for more than two classes.
 
-    It minimizes the objective of scikit-learn's class of this name, C Σ weight · loss + ‖coef‖²/2, where the sum runs over the
+    It minimizes the objective of scikit-learn's class of this name, Σ weight · loss + alpha ‖coef‖²/2, where the sum runs over the
     rows of all ranks. Under MPI, all of `ranks` call `fit` with their own rows, and each gets the same model. If all
     pass the same rows, they divide them. The other methods, such as `score`, do not communicate.
     In a single process, the rows are divided among the agents of `graph`.
 
     Args:
         penalty: Only "l2" is supported.
-        C: The inverse of the penalty's strength. `numpy.inf` gives no penalty.
+        alpha: The strength of the penalty. 0 gives no penalty.
+        C: The inverse of `alpha`, which scikit-learn 1.10 has deprecated. Give only one of the two.
         l1_ratio: Only 0 and None are supported.
         fit_intercept: Whether to fit an intercept, which is not penalized.
         class_weight: A dictionary with a factor on the loss of each class, or "balanced" for factors that give all
@@ -88,14 +90,15 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self,
         penalty: str = "l2",
         *,
-        C: float = 1.0,
+        alpha: float = 1.0,
+        C: float | None = None,
         l1_ratio: float | None = 0.0,
         fit_intercept: bool = True,
         class_weight: Mapping[Any, float] | str | None = None,
         tol: float = TOLERANCE,
         max_iter: int | None = MAX_ROUNDS,
         random_state: Any = None,
-        solver: str = "lbfgs",
+        solver: str = "auto",
         n_jobs: int | None = None,
         verbose: int = 0,
         standardize: bool = False,
@@ -107,6 +110,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         ranks: Any = None,
     ):
         self.penalty = penalty
+        self.alpha = alpha
         self.C = C
         self.l1_ratio = l1_ratio
         self.fit_intercept = fit_intercept
@@ -170,7 +174,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             return coef, intercept
         renumbered = np.maximum(np.cumsum(is_fitted) - 1, 0)
         rows = Rows(rows.X, renumbered[rows.y], rows.weights)
-        penalty = 1 / float(self.C)
+        penalty = float(self.alpha) if self.C is None else 1 / float(self.C)
         if count > 2:
             solution = self._solve(fit, share, rows, "softmax", penalty)
             coef[is_fitted] = solution.coef - solution.coef.mean(axis=0)
@@ -186,12 +190,15 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
 
     def _check_parameters(self) -> None:
         super()._check_parameters()
-        if not isinstance(self.C, Real) or not self.C > 0:
-            raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
+        if not isinstance(self.alpha, Real) or not 0 <= self.alpha < math.inf:
+            raise EstimatorError(f"alpha = {self.alpha!r}: give a finite number, at least 0")
+        if self.C is not None:
+            if not isinstance(self.C, Real) or not self.C > 0:
+                raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
+            if self.alpha != 1:
+                raise EstimatorError(f"alpha = {self.alpha!r} and C = {self.C!r} both set the penalty: give C=None")
         if self.penalty != "l2":
-            raise EstimatorError(
-                f'penalty = {self.penalty!r} is not supported: give "l2", and for no penalty C=numpy.inf'
-            )
+            raise EstimatorError(f'penalty = {self.penalty!r} is not supported: give "l2", and for no penalty alpha=0')
         if self.l1_ratio not in (0, None):
             raise EstimatorError(f"l1_ratio = {self.l1_ratio!r} is not supported, because the penalty is l2: give 0")
         if self.solver == "liblinear":

@@ -37,7 +37,7 @@ def optimum(problem, weights):
     penalty = L2 * weights.sum()
     if problem == "least-squares":
         return peer.Ridge(penalty).fit(X, SCORES, weights).coef_
-    return peer.LogisticRegression(C=1 / penalty, solver="newton-cg", tol=1e-12).fit(X, LABELS[problem], weights).coef_
+    return peer.LogisticRegression(alpha=penalty, solver="newton-cg", tol=1e-12).fit(X, LABELS[problem], weights).coef_
 
 
 @pytest.mark.parametrize(

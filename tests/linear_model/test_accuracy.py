@@ -112,7 +112,7 @@ def test_separable_classes_without_a_penalty_give_a_warning():
 def test_a_weak_penalty_takes_the_fit_beyond_tol(algorithm):
     X, y = load_digits(n_class=2, return_X_y=True)
     X, y = X[:80, 16:40], y[:80]
-    right = peer.LogisticRegression(C=300, solver="newton-cholesky", tol=1e-15, max_iter=200).fit(X, y)
+    right = peer.LogisticRegression(alpha=1 / 300, solver="newton-cholesky", tol=1e-15, max_iter=200).fit(X, y)
     assert error_of(LogisticRegression(C=300, algorithm=algorithm).fit(X, y).coef_, right.coef_) < 1e-3
 
 

@@ -72,10 +72,19 @@ def test_a_frame_with_text_and_categories():
 
 def test_standardize_is_a_pipeline_with_a_scaler():
     scaled = StandardScaler().fit_transform(X)
-    theirs = peer.LogisticRegression(C=0.01, tol=1e-12).fit(scaled, LABELS)
-    model = LogisticRegression(C=0.01, standardize=True).fit(X, LABELS)
+    theirs = peer.LogisticRegression(alpha=100, tol=1e-12).fit(scaled, LABELS)
+    model = LogisticRegression(alpha=100, standardize=True).fit(X, LABELS)
     np.testing.assert_allclose(model.coef_ * X.std(axis=0), theirs.coef_, atol=1e-6)
     np.testing.assert_allclose(model.predict_proba(X), theirs.predict_proba(scaled), atol=1e-6)
+
+
+@pytest.mark.parametrize(("alpha", "C"), [(4, 0.25), (0, np.inf)])
+def test_alpha_is_that_of_scikit_learn_and_the_inverse_of_c(alpha, C):
+    numbers = FRAME[["age", "income"]]
+    theirs = peer.LogisticRegression(alpha=alpha, solver="newton-cholesky", tol=1e-12).fit(numbers, LABELS)
+    model = LogisticRegression(alpha=alpha, solver="auto", algorithm="newton").fit(numbers, LABELS)
+    np.testing.assert_allclose(model.coef_, theirs.coef_, rtol=1e-5)
+    assert np.array_equal(LogisticRegression(C=C, algorithm="newton").fit(numbers, LABELS).coef_, model.coef_)
 
 
 @pytest.mark.parametrize("columns", [20, 700])
@@ -113,6 +122,8 @@ def test_max_iter_and_tol_count_rounds():
     ("keys", "frame", "message"),
     [
         ({"C": 0}, FRAME, "C = 0: give a positive number"),
+        ({"alpha": -1}, FRAME, "alpha = -1: give a finite number, at least 0"),
+        ({"alpha": 2, "C": 1.0}, FRAME, "alpha = 2 and C = 1.0 both set the penalty"),
         ({"max_iter": 1.5}, FRAME, "max_iter = 1.5"),
         ({"allow": "shared-rows"}, FRAME, "shared_rows"),
         ({"graph": "rnig"}, FRAME, "ring"),

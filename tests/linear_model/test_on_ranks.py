@@ -71,7 +71,7 @@ def test_balanced_classes_count_the_rows_of_all_ranks(world, algorithm):
 def test_ranks_go_on_together_until_the_coefficients_are_accurate(world):
     X, y = load_digits(n_class=2, return_X_y=True)
     X, y = X[:80, 16:40], y[:80]
-    right = peer.LogisticRegression(C=300, solver="newton-cholesky", tol=1e-15, max_iter=200).fit(X, y).coef_
+    right = peer.LogisticRegression(alpha=1 / 300, solver="newton-cholesky", tol=1e-15, max_iter=200).fit(X, y).coef_
     own = slice(world.rank, None, world.size)
     model = LogisticRegression(C=300).fit(X[own], y[own])
     assert np.linalg.norm(model.coef_ - right) < 1e-3 * np.linalg.norm(right)
@@ -100,7 +100,7 @@ def test_groups_of_ranks_fit_their_own_models(world):
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"C": 2}, "C is 1 on rank 0 and 2 on rank 1"),
+        ({"alpha": 2}, "alpha is 1 on rank 0 and 2 on rank 1"),
         ({"class_weight": {"no": 2}}, 'class_weight is None on rank 0 and {"no": 2} on rank 1'),
         ({"graph": "path"}, 'graph is "ring" on rank 0 and "path" on rank 1'),
         ({"X": FRAME.drop(columns="age")}, 'rank 1 lacks "age".*same columns. Pass text'),

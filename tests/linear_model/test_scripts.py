@@ -69,7 +69,7 @@ def test_weights_of_rows_and_classes(y, class_weight):
 @pytest.mark.parametrize("fit_intercept", [True, False])
 @pytest.mark.parametrize("y", [CLASSES + (X[:, 3] > 1), CLASSES, np.minimum(CLASSES, 1)], ids=["four", "three", "two"])
 def test_a_class_without_weight_stays(y, fit_intercept):
-    keys = {"C": 0.05, "fit_intercept": fit_intercept}
+    keys = {"alpha": 20, "fit_intercept": fit_intercept}
     features, weights = X[:, [0, 3, 4]], WEIGHTS * (y != 1)
     model = LogisticRegression(**keys).fit(features, y, weights)
     theirs = peer.LogisticRegression(tol=1e-10, max_iter=1000, **keys).fit(features, y, weights)

@@ -51,7 +51,7 @@ def fit(folder, name, *, features=X, labels=None, intercept="free", penalty=None
 def peer(name):
     if name == "least-squares":
         return Ridge(alpha=L2 * ROWS).fit(X, LABELS[name])
-    return LogisticRegression(C=1 / (L2 * ROWS), solver="newton-cg", tol=1e-12).fit(X, LABELS[name])
+    return LogisticRegression(alpha=L2 * ROWS, solver="newton-cg", tol=1e-12).fit(X, LABELS[name])
 
 
 def as_row(model):

@@ -102,7 +102,7 @@ def test_the_metrics_and_constants_follow(tmp_path):
 @pytest.mark.usefixtures("short_search")
 def test_classifiers_with_masses(problem, is_sparse, tmp_path):
     labels = np.digitize(Y, {"logistic": [0], "softmax": [-1, 1]}[problem])
-    peer = LogisticRegression(C=1 / (L2 * 240), fit_intercept=False, tol=1e-12, max_iter=1000).fit(X, labels)
+    peer = LogisticRegression(alpha=L2 * 240, fit_intercept=False, tol=1e-12, max_iter=1000).fit(X, labels)
     keys = {"graph.weights": "uniform", "record": {"metrics": ["gap", "error_rate"], "every": 400}}
     features = csr_array(X) if is_sparse else X
     experiment = configured(tmp_path, "lt-admm-cc", labels, features, problem={"name": problem, "l2": L2}, **keys)

@@ -44,7 +44,7 @@ def fit(*arguments, **keys):
 
 
 def peer(name, features=X, l2=L2, **keys):
-    model = LogisticRegression(C=1 / (l2 * ROWS), solver="newton-cholesky", tol=1e-13, max_iter=200, **keys)
+    model = LogisticRegression(alpha=l2 * ROWS, solver="newton-cholesky", tol=1e-13, max_iter=200, **keys)
     if name == "least-squares":
         model = Ridge(alpha=l2 * ROWS, solver="svd", **keys)
     with warnings.catch_warnings():
@@ -153,7 +153,7 @@ def test_the_remaining_agents_keep_their_models(tmp_path):
     outcome = fit(tmp_path, rounds=300, faults=[{"round": 100, "agents": [0]}], **keys)
     assert outcome.trace["loss"][101] < 1.01 * outcome.trace["loss"][-1]
     stays = AGENT > 0
-    theirs = LogisticRegression(C=1 / (L2 * stays.sum()), solver="newton-cholesky", tol=1e-12)
+    theirs = LogisticRegression(alpha=L2 * stays.sum(), solver="newton-cholesky", tol=1e-12)
     assert_same_coefficients(
         decentral.coefficients(outcome).coef, theirs.fit(X[stays], LABELS["logistic"][stays]).coef_
     )

@@ -100,7 +100,7 @@ def test_a_wide_run_finds_scikit_learns_answer(tmp_path: Path) -> None:
     }
     outcome = decentral.run(decentral.configure(data=data, **keys))
     rows = sparse.with_ones(sparse.scaled(sparse.canonical(wide), "unit", 0)[0])
-    theirs = LogisticRegression(C=1 / (0.01 * 500), fit_intercept=False, tol=1e-10).fit(rows, Y)
+    theirs = LogisticRegression(alpha=0.01 * 500, fit_intercept=False, tol=1e-10).fit(rows, Y)
     with np.load(Path(outcome.folder) / "final.npz") as final:
         np.testing.assert_allclose(final["x"] - theirs.coef_, 0, atol=1e-5)
     assert np.array_equal(decentral.predict(outcome, wide), theirs.predict(rows))

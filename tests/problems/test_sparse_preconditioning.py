@@ -34,7 +34,7 @@ def job(folder, name="logistic", data=None, **keys):
 
 def theirs(name, weights=None, features=X, **keys):
     total = ROWS if weights is None else weights.sum()
-    model = peer.LogisticRegression(C=1 / (L2 * total), solver="newton-cholesky", tol=1e-9, max_iter=200, **keys)
+    model = peer.LogisticRegression(alpha=L2 * total, solver="newton-cholesky", tol=1e-9, max_iter=200, **keys)
     if name == "least-squares":
         model = peer.Ridge(alpha=L2 * total, solver="svd", **keys)
     return model.fit(features, LABELS[name], sample_weight=weights)
@@ -129,5 +129,5 @@ def test_a_fit_with_more_columns_than_rows_is_right(monkeypatch):
     nearly_unpenalized = peer.Ridge(1e-9, solver="svd").fit(features, y)
     assert np.allclose(Ridge(1e-9, max_iter=1000).fit(features, y).coef_, nearly_unpenalized.coef_, atol=1e-4)
     assert np.allclose(Ridge(10.0).fit(features, y).coef_, peer.Ridge(10.0).fit(features, y).coef_, atol=1e-6)
-    right = peer.LogisticRegression(C=0.1, tol=1e-12, solver="newton-cholesky").fit(features, y > 0)
-    assert np.allclose(LogisticRegression(C=0.1).fit(features, y > 0).coef_, right.coef_, atol=1e-6)
+    right = peer.LogisticRegression(alpha=10, tol=1e-12, solver="newton-cholesky").fit(features, y > 0)
+    assert np.allclose(LogisticRegression(alpha=10).fit(features, y > 0).coef_, right.coef_, atol=1e-6)

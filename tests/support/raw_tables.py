@@ -38,8 +38,8 @@ def drawn_case(seed):
         y = labels
         if seed % 3 == 2:
             y = np.where(random.random(len(y)) < 0.2, "unknown", labels)
-        ours = LogisticRegression(C=strength, **keys)
-        theirs = peer.LogisticRegression(C=strength, solver="newton-cholesky", tol=1e-13, max_iter=200, **keys)
+        ours = LogisticRegression(alpha=1 / strength, **keys)
+        theirs = peer.LogisticRegression(alpha=1 / strength, solver="newton-cholesky", tol=1e-13, max_iter=200, **keys)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         theirs.fit(encoded(frame), y)

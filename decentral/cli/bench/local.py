@@ -99,7 +99,7 @@ def _their_step(X: Any, y: Array) -> float:
         from sklearn.linear_model import LogisticRegression
     except ImportError:
         raise ConfigError(f"bench local needs scikit-learn: {install_command('scikit-learn')}") from None
-    model = LogisticRegression(solver="saga", C=1 / (L2 * len(y)), fit_intercept=False, max_iter=10, tol=0)
+    model = LogisticRegression(solver="saga", alpha=L2 * len(y), fit_intercept=False, max_iter=10, tol=0)
     began = time.process_time()
     with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):
         model.fit(X, y)
