@@ -34,10 +34,12 @@ SEARCH_SECONDS = 2.0
 """The budget of complete runs, in the counted seconds of `prices`."""
 NOISY_BUDGET = 1.8
 """The factor on it for minibatches or coarse messages. Such runs take more rounds, and hide their instabilities for longer."""
-LEAST_ROUNDS, LEAST_PASSES = 8000, 300
+LEAST_ROUNDS, LEAST_PASSES = 8000, 500
 """Trials run on the problem if the budget pays for these rounds, and with variance reduction for these passes over the data."""
 LEAST_NOISY_ROUNDS = 1500
 """The same with `sgd`, whose noise the surrogate lacks."""
+GRADIENT_SECONDS = 2e-3
+"""The highest price of a pass over the data for trials with `sgd`, and for a check of the surrogate's values."""
 MIXING_ROUNDS = 400
 """The rounds of a trial that only looks for stable mixing."""
 MAX_SAMPLED_ENTRIES = 20_000_000
@@ -167,7 +169,7 @@ def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], k
     elif _data_entries(setup, facts) > MAX_SAMPLED_ENTRIES:
         plan = replace(plan, why="the data set is large", place=Place.SURROGATE)
     elif not _is_affordable(setup, facts, seconds):
-        may_check = not is_sgd and _data_entries(setup, facts) <= 2 * c.MAX_DATA_ENTRIES
+        may_check = not is_sgd and prices.on_problem(setup, facts).gradient <= GRADIENT_SECONDS
         plan = replace(plan, why="runs on the problem are costly", place=Place.SURROGATE, may_check=may_check)
         plan = replace(plan, seconds=seconds if strong else SEARCH_SECONDS)
 
@@ -189,7 +191,7 @@ def _is_affordable(setup: Setup, facts: Facts, seconds: float) -> bool:
     price = prices.on_problem(setup, facts)
     rounds = seconds / price.round
     if facts.estimator == "sgd":
-        return rounds >= LEAST_NOISY_ROUNDS and price.gradient < seconds / 100
+        return rounds >= LEAST_NOISY_ROUNDS and price.gradient <= GRADIENT_SECONDS
     passes = rounds * prices.steps_of(method_of(setup), facts) * facts.batch / max(1.0, facts.samples)
     return rounds >= LEAST_ROUNDS and (not facts.stochastic or passes >= LEAST_PASSES)
 

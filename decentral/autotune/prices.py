@@ -28,6 +28,8 @@ MODEL_ENTRY = 3e-9
 """The price of an entry of a vector that an agent or an arc holds, per round."""
 DATA_ENTRY, DRAWN_ENTRY = 0.25e-9, 1.5e-9
 """The price of an entry of a sample in a full gradient, and in a minibatch."""
+SHORTEST_ROW = 30
+"""A shorter sample costs as much as this one, because its loss takes the time."""
 SPARSE_ROW = 100
 """The entries that a sparse sample counts. Their true mean would depend on the agents of the rank."""
 
@@ -57,7 +59,7 @@ def on_problem(setup: Setup, facts: Facts) -> Prices:
         outputs = facts.d // setup.data.dataset.X.shape[1] if setup.data else 1
         entries = min(facts.d, SPARSE_ROW * max(1, outputs)) * round(DRAWN_ENTRY / DATA_ENTRY)
     samples = facts.d if isinstance(setup.problem, Quadratic) else max(1.0, facts.samples)
-    gradient = CALL + facts.agents * (samples * entries * DATA_ENTRY + facts.d * MODEL_ENTRY)
+    gradient = CALL + facts.agents * (samples * max(entries, SHORTEST_ROW) * DATA_ENTRY + facts.d * MODEL_ENTRY)
     steps = steps_of(method, facts)
     work = steps * gradient
     if facts.stochastic:

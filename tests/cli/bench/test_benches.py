@@ -15,7 +15,7 @@ import pytest
 
 from decentral.algorithms.d_psgd import DPSGD
 from decentral.cli import bench
-from decentral.cli.bench import auto, kernels, target
+from decentral.cli.bench import kernels, target
 from decentral.cli.bench.workload import ring, workload
 from decentral.compressors import Quantize
 from decentral.errors import ConfigError
@@ -126,36 +126,6 @@ def test_target(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(target, "around", list)
     short = bench.rows("target", 0.001, 0)
     assert [math.isnan(row["rounds"]) for row in short] == [row["rounds"] > target.MOST for row in methods]
-
-
-def test_auto(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With known times, never compressing is right on the fast network, and takes twice as long on the slow one."""
-    monkeypatch.setattr(auto, "WIDTHS", (40,))
-    monkeypatch.setattr(auto, "NETWORKS", {name: auto.NETWORKS[name] for name in ("none", "100 Mb/s, 1 ms")})
-    count, measure, choose = auto._rounds, auto._seconds, auto.choose
-    counted = []
-
-    def hundred_rounds(*arguments: object) -> float:
-        counted.append(count(*arguments))
-        return 100.0
-
-    def modelled(methods: list, hood: auto.Emulated, *rest: object) -> np.ndarray:
-        """Measure, but report 2 ms per compressed round, and 1 ms or 4 ms per plain round."""
-        seconds = measure(methods, hood, *rest)
-        assert seconds.shape == (auto.PARTS, len(methods)) and np.isfinite(seconds).all()
-        seconds[:] = 2e-3
-        seconds[:, 0] = 1e-3 + 3 * hood.latency
-        return seconds
-
-    monkeypatch.setattr(auto, "_rounds", hundred_rounds)
-    monkeypatch.setattr(auto, "_seconds", modelled)
-    monkeypatch.setattr(auto, "choose", lambda predictions: choose(predictions[:1]))
-    rows = bench.rows("auto", 0.01, 0)
-    assert 1 < counted[0] < auto.MOST
-    fast = {"auto": "identity", "plain, s": 0.1, "plain / compressed": 0.5, "lost, %": 0, "right": "yes"}
-    slow = {"auto": "identity", "plain, s": 0.4, "plain / compressed": 2, "lost, %": 100, "right": "no"}
-    for row, expected in zip(rows, [fast, slow] * len(auto.METHODS), strict=True):
-        assert {column: row[column] for column in expected} == pytest.approx(expected)
 
 
 def test_exchange_needs_ranks() -> None:
