@@ -83,6 +83,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_collection_finish() -> None:
     gc.freeze()  # modules and tests stay to the end
+    atexit.register(gc.unfreeze)  # Triton would report its frozen objects as leaks
     gc.set_threshold(50_000)
     gc.enable()
     # Only now, so that the workers of pytest-xdist start without it.

@@ -46,7 +46,8 @@ def _without_gc() -> Iterator[None]:
     try:
         yield
     finally:
-        gc.freeze()
+        if "triton" not in sys.modules:  # PyTorch may import it. At exit, it would report its frozen objects as leaks.
+            gc.freeze()
         gc.enable()
 
 

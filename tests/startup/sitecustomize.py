@@ -36,6 +36,8 @@ if "TESTS_WARM_FOLDER" in os.environ:
 
     warm_client.hand_over()
 
+# PyTorch's build for CUDA imports Triton, which would report the frozen objects as leaks at exit. The build for CPUs lacks it.
+sys.modules["triton"] = None
 gc.set_threshold(20_000)
 gc.callbacks.append(_freeze_survivors)
 apply_variables()

@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+import sys
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -198,3 +200,15 @@ def test_a_run_may_end_with_the_mean_model_alone(where, tmp_path):
 def test_show_counts_the_mean_model():
     assert "writes 320 B of final models" in preview(jobs.configured(record={"final": "mean"}))
     assert "writes 1.28 kB of final models" in preview(jobs.configured())
+
+
+def test_a_run_ends_without_a_report_of_leaks_if_its_method_imports_the_compiler_of_pytorch(tmp_path):
+    method = "import torch._dynamo\nfrom decentral.algorithms import LEAD\nclass Mine(LEAD): pass\n"
+    (tmp_path / "mine.py").write_text(method)
+    (tmp_path / "a.toml").write_text(
+        'rounds = 2\nalgorithm = { name = "mine.py:Mine", step_size = 0.03 }\ngraph = "ring:4"'
+    )
+    variables = os.environ | {"PYTHONPATH": str(Path(decentral.__file__).parents[1])}  # tests/startup hides Triton
+    command = [sys.executable, "-m", "decentral", "run", "a.toml"]
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0 and "leaked" not in done.stderr
