@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import io
 import json
 import re
@@ -247,10 +246,7 @@ def matrix_market(text: str, file: Path, options: Options) -> Links:
     if entries > len(content):
         raise ValueError(f"it declares {entries:,} entries, but the file is too short to hold them")
     _check_size(rows, entries)
-    keywords: dict[str, Any] = {}
-    if "spmatrix" in inspect.signature(mmread).parameters:  # SciPy 1.12 lacks it, and 1.18 warns of its default.
-        keywords["spmatrix"] = False
-    a = mmread(io.BytesIO(content), **keywords)
+    a: Any = mmread(io.BytesIO(content), spmatrix=False)
     links = of_matrix(a, file, options) if layout == "array" else _sparse(a)
     if links.format != MEASURED_MATRIX:
         links.format = "Matrix Market"

@@ -73,9 +73,6 @@ def test_the_moments_follow_a_step_count_that_is_replaced_or_overwritten():
     assert handle.moments(p).carry == 1 - 0.5
 
 
-needs_muon = pytest.mark.skipif(not hasattr(torch.optim, "Muon"), reason="this version of PyTorch has no Muon")
-
-
 def fit_with_muon(algorithm, **settings):
     """Return this rank's relative distance from the optimum of all data, and the dual variables of all ranks.
 
@@ -98,7 +95,6 @@ def fit_with_muon(algorithm, **settings):
         return error.item(), peers._training.ranks.comm.comm.allgather(list(duals(peers).values()))
 
 
-@needs_muon
 @pytest.mark.mpi
 @pytest.mark.usefixtures("small_buckets")
 @pytest.mark.parametrize(
@@ -127,7 +123,6 @@ def train_muon_and_adamw(folder, end):
         return row(model), duals(peers)
 
 
-@needs_muon
 @pytest.mark.mpi
 def test_muon_beside_adamw_resumes_with_the_same_bits(shared):
     whole, _ = train_muon_and_adamw(shared / "whole", 8)
@@ -137,7 +132,6 @@ def test_muon_beside_adamw_resumes_with_the_same_bits(shared):
 
 
 @pytest.mark.core
-@needs_muon
 @pytest.mark.mpi
 def test_a_state_without_duals_for_muon_resumes_and_gets_them(shared, monkeypatch):
     with monkeypatch.context() as earlier_release:

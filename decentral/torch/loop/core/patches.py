@@ -54,7 +54,7 @@ def check() -> None:
     if missed := [name for name in names if name.rpartition(".")[2] not in _reached]:
         raise ConfigError(
             f"join cannot intercept {', '.join(missed)} in PyTorch {torch.__version__}, so each rank would act on its own "
-            "gradient. If a library has replaced that function, leave the library out. Otherwise install PyTorch 2.13, "
+            "gradient. If a library has replaced that function, leave the library out. Otherwise install PyTorch 2.16, "
             "or a newer decentral"
         )
 

@@ -37,7 +37,7 @@ class MuonRule(Rule):
     )
 
     def accepts(self, optimizer: Any) -> bool:
-        return isinstance(optimizer, getattr(torch.optim, "Muon", ()))  # Older versions of PyTorch lack Muon.
+        return isinstance(optimizer, torch.optim.Muon)
 
     def moments(self, handle: Handle, p: torch.Tensor) -> Moments:
         state = handle.optimizer.state.get(p) or {}
