@@ -86,7 +86,7 @@ setup(
     },
     install_requires=[
         "numpy>=2.3.2",
-        "networkx>=3.2",
+        "networkx>=3.6",
         "scipy>=1.16.1",
         "msgspec>=0.22",
         "narwhals>=2.0.1",

@@ -15,7 +15,7 @@ from decentral.cli import gpu_check
 from decentral.errors import ConfigError
 from decentral.kernels import devices, gpu
 from decentral.self_check import gpu_kernels
-from tests.kernels.gpu import plain, strict
+from tests.kernels.gpu import strict
 from tests.support.self_check import run
 
 ROOT = Path(__file__).parents[3]
@@ -28,8 +28,7 @@ def test_the_extras_are_those_of_the_guide():
     extras = {key.value: ast.literal_eval(value) for key, value in pairs if "cupy" in ast.unparse(value)}
     guide = (ROOT / "docs" / "gpu.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\|[^|]*\| `(cupy-[^`]*)`[^|]*\| `(\w+)` \|$", guide, re.MULTILINE)
-    oldest = plain.Cupy.__version__.removesuffix(".0")  # CuPy 13 has no extra `ctk`
-    assert extras == {extra: [f"{package}>={14 if '[ctk]' in package else oldest}"] for package, extra in listed}
+    assert extras == {extra: [f"{package}>=14"] for package, extra in listed}
     assert all(extras[f"cuda{major}"][0].startswith(f"cupy-cuda{major}x[ctk]") for major in (12, 13))
 
 
