@@ -20,6 +20,7 @@ from __future__ import annotations
 import inspect
 import math
 import re
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
@@ -86,7 +87,7 @@ def family_of(name: str) -> Callable[..., Any] | None:
 def takes_seed(spec: str) -> bool:
     """Return whether the specification names a built-in family that draws its edges."""
     family = family_of(parse(spec)[0])
-    return family is not None and "seed" in inspect.signature(family).parameters
+    return family is not None and "seed" in inspect.signature(family, annotation_format=Format.FORWARDREF).parameters
 
 
 def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any) -> Graph:
@@ -293,7 +294,8 @@ def _call(
 ) -> tuple[Any, str]:
     """Call a graph function, with `agents` and `seed` if it takes them. Return its result and the full specification."""
     # networkx wraps its functions and adds parameters for its backends
-    accepted = inspect.signature(getattr(function, "orig_func", function)).parameters
+    original = getattr(function, "orig_func", function)
+    accepted = inspect.signature(original, annotation_format=Format.FORWARDREF).parameters
     takes_any_keyword = any(p.kind is p.VAR_KEYWORD for p in accepted.values())
     own = [key for key in accepted if key not in ("agents", "seed", "create_using")]
     for key in params:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 import numpy as np
 
 from decentral.algorithms.compression_error import kept_share
-from decentral.algorithms.family import is_built_in
+from decentral.algorithms.family import is_built_in, own_annotations
 from decentral.compressors import Identity
 from decentral.errors import ConfigError
 from decentral.neighborhood import Neighborhood
@@ -79,7 +79,7 @@ class _ClassName:
 
 def _names_a_base(kind: type, attribute: str) -> bool:
     """Whether a class would inherit the name or the label of another method. A user's field or property is neither."""
-    if attribute in vars(kind) or attribute in vars(kind).get("__annotations__", ()):
+    if attribute in vars(kind) or attribute in own_annotations(kind):
         return False
     owner = next(base for base in kind.__mro__ if attribute in vars(base))
     if owner is Algorithm or Algorithm not in owner.__mro__:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from decentral.algorithms.family import own_annotations
 from decentral.algorithms.stability import typical_variance
 from decentral.errors import ConfigError
 
@@ -41,7 +42,7 @@ def check_positive(method: Any, *names: str) -> None:
                 '"auto" cannot choose a value if the smoothness constant of the loss is unknown'
             )
         if value != "auto" and not 0 < value < float("inf"):
-            kinds = [vars(base).get("__annotations__", {}).get(name) for base in type(method).__mro__]
+            kinds = [own_annotations(base).get(name) for base in type(method).__mro__]
             or_auto = "" if next(filter(None, kinds), None) in (float, "float") else ' or "auto"'
             raise ConfigError(f"algorithm.{name} = {value} of {method.name}: give a positive finite number{or_auto}")
 

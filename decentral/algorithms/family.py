@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from annotationlib import Format, get_annotations
 from typing import Any
 
 
 def is_built_in(kind: type) -> bool:
     return kind.__module__.startswith("decentral.algorithms.")
+
+
+def own_annotations(kind: type) -> dict[str, Any]:
+    """Return the annotations in the body of a class. They may use names that are not defined."""
+    return get_annotations(kind, format=Format.FORWARDREF)
 
 
 def _classes(method: Any) -> tuple[type, ...]:
@@ -35,6 +41,6 @@ def built_in_recursion(method: Any) -> type | None:
 def is_own_key(method: Any, key: str) -> bool:
     """Whether a user's class declares this field, and so has chosen its meaning and its default."""
     for kind in _classes(method):
-        if key in vars(kind).get("__annotations__", ()):
+        if key in own_annotations(kind):
             return not is_built_in(kind)
     return False

@@ -14,6 +14,7 @@ A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -69,7 +70,7 @@ def own(
 
 def _of_the_run(function: Callable[..., Any], agents: int | None, seed: int) -> dict[str, int]:
     """Return those of `agents` and `seed` that a function names, unless `functools.partial` has set them."""
-    named = set(inspect.signature(function).parameters)
+    named = set(inspect.signature(function, annotation_format=Format.FORWARDREF).parameters)
     if isinstance(function, partial):
         named -= function.keywords.keys()
     values = {"agents": agents, "seed": seed}

@@ -10,6 +10,7 @@ import inspect
 import json
 import re
 import tomllib
+from annotationlib import Format
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -529,7 +530,7 @@ def _shared_keys(table: Mapping[str, Any], path: str, name: Any, overrides: Mapp
 
 
 def _keys_of(component: Any) -> set[str]:
-    return set(inspect.signature(component).parameters)
+    return set(inspect.signature(component, annotation_format=Format.FORWARDREF).parameters)
 
 
 def _dropped_keys(

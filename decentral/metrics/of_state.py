@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+from annotationlib import Format
 from collections.abc import Callable
 from inspect import Parameter, signature
 from typing import TYPE_CHECKING, Any
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 def reads_state(function: Callable[..., Any]) -> bool:
     """Whether the first parameter of a user's metric is called `state`."""
     try:
-        return next(iter(signature(function).parameters), "") == "state"
+        return next(iter(signature(function, annotation_format=Format.FORWARDREF).parameters), "") == "state"
     except ValueError:  # Some functions in C have no signature.
         return False
 
@@ -64,7 +65,7 @@ class StateMetric:
         return values.astype(np.float64, order="C")
 
     def _call(self, state: Any, hood: Neighborhood) -> Any:
-        _, *others = signature(self.function).parameters.values()
+        _, *others = signature(self.function, annotation_format=Format.FORWARDREF).parameters.values()
         if any(one.name == "hood" and one.kind is not Parameter.POSITIONAL_ONLY for one in others):
             return self.function(state, hood=hood)
         if others and others[0].default is Parameter.empty:

@@ -7,6 +7,7 @@ it has its default, so that it renames no folder. Never extend a line below; a n
 from __future__ import annotations
 
 import dataclasses
+from annotationlib import Format, get_annotations
 from functools import cache
 from typing import Any
 
@@ -152,6 +153,6 @@ def _new_fields(value: Any, kind: str, owner: type) -> list[Any]:
     own = {
         name
         for base in owner.__mro__[: owner.__mro__.index(built_in)]
-        for name in vars(base).get("__annotations__", ())
+        for name in get_annotations(base, format=Format.FORWARDREF)
     }
     return [field for field in dataclasses.fields(value) if field.name not in {*first.split(), *own}]
