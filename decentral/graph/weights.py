@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import inspect
 import math
+from annotationlib import Format
 from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -203,7 +204,7 @@ def _apply_rule(graph: Graph, name: str, params: dict[str, Any]) -> MixingMatrix
     rule = RULES.get(name) if isinstance(name, str) else None
     if rule is None:
         raise GraphError(unknown("mixing matrix", name, RULES, "decentral list weights"))
-    known = list(inspect.signature(rule).parameters)[1:]
+    known = list(inspect.signature(rule, annotation_format=Format.FORWARDREF).parameters)[1:]
     for key in params:
         if key not in known:
             takes = f"it takes {', '.join(known) or 'none'}{nearest(key, known)}"
@@ -347,7 +348,9 @@ def of_entries(graph: Graph, dense: Floats) -> MixingMatrix:
     if wrong.any():
         raise GraphError(f"{found}; it must sum to 1")
     log.warning(f"{found}, as rounded entries do; the matrix is normalized")
-    return MixingMatrix(graph, w.weights / np.maximum(totals[graph.tail], totals[graph.head]), "given")
+    at_tail, at_head = totals[graph.tail], totals[graph.head]
+    larger = np.maximum(at_tail, at_head)
+    return MixingMatrix(graph, w.weights / larger, "given")
 
 
 def is_mixing(matrix: Any) -> bool:

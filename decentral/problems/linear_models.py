@@ -239,7 +239,9 @@ class LinearModel(Problem):
             return np.matmul(self._stacked, x[:, :, None]).reshape(-1)
         out = self.empty((len(self.X),), x.dtype)
         for row, samples in enumerate(self.slices()):
-            out[samples] = np.matmul(self.X[samples], x[row])
+            own, model = self.X[samples], x[row]
+            products = np.matmul(own, model)
+            out[samples] = products
         return out
 
     def regularizer(self, x: Agents) -> Agents | float:

@@ -127,7 +127,8 @@ def _in_two_levels(links: Map, nodes: Array, orders: list[Array]) -> Iterator[Ro
     position = np.tril(is_same_node, -1).sum(axis=1)
     start = position / sizes[nodes]
     end = (position + 1) / sizes[nodes]
-    in_common = np.maximum(np.minimum.outer(end, end) - np.maximum.outer(start, start), 0)
+    lengths = np.minimum.outer(end, end) - np.maximum.outer(start, start)
+    in_common = np.maximum(lengths, 0)
 
     latency, busy = links.all_to_all(is_same_node / sizes[nodes])
     inside = Routing(2 * latency, busy, busy)

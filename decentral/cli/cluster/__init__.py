@@ -114,8 +114,9 @@ def _neighbors(size: int, experiment: Experiment | None, spec: str | None) -> tu
     else:
         ring = np.column_stack([np.arange(size), (np.arange(size) + 1) % size])
         return "ring of the ranks", np.unique(np.sort(ring), axis=0)
-    pairs = np.column_stack([placement[graph.tail], placement[graph.head]])
-    return graph.name, np.unique(pairs[pairs[:, 0] < pairs[:, 1]], axis=0)
+    pairs: Array = np.column_stack([placement[graph.tail], placement[graph.head]])
+    crossing: Array = pairs[pairs[:, 0] < pairs[:, 1]]
+    return graph.name, np.unique(crossing, axis=0)
 
 
 def _folders(experiment: Experiment | None) -> list[Folder]:
