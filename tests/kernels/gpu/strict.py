@@ -5,8 +5,8 @@ device nor waits for the device without saying so: no conversion but `asarray` a
 as an index; new arrays hold NaN; what `get` brings without blocking is there only after `synchronize`, and so is what MPI takes from
 device memory. All of them are counted. `asarray` reads pinned memory until `synchronize`, so that must not change before.
 
-Functions, keywords, methods and indices are an allow-list. Each entry is checked against the source of CuPy 13.6, the oldest
-version in setup.py; do so before you add one. Left out for what that version does:
+Functions, keywords, methods and indices are an allow-list. Each entry is checked against the source of CuPy 13.6;
+do so before you add one. Left out for what that version does:
 
 - `matmul` with `out` fails on vectors (cupy/_core/_gufuncs.py);
 - ufuncs take no `where` and no `order`, `take` no `mode`;
