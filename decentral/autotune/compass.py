@@ -34,7 +34,7 @@ class Trial[Cost: Ordered](NamedTuple):
 
 
 class Scorer[Cost: Ordered](Protocol):
-    def __call__[Cost: Ordered](self, values: Values, limit: Cost, /) -> Cost:
+    def __call__(self, values: Values, limit: Cost, /) -> Cost:
         """Return the cost of the values.
 
         The `limit` is the best cost so far. A scorer may end a trial that will not beat it, and then returns a cost that is

@@ -17,7 +17,7 @@ from typing import Any
 from decentral import compressors
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
-from decentral.autotune import measured_error, round_times, workload
+from decentral.autotune import round_times, workload
 from decentral.autotune.candidate import NoValues
 from decentral.autotune.constants import DIGITS
 from decentral.autotune.method import Method, method_of
@@ -91,9 +91,7 @@ def best_compressor(searches: Searches, network: Auto | Hardware) -> tuple[dict[
 
 def _rounds(searches: Searches, table: dict[str, Any]) -> float | None:
     """Return the rounds per digit with this compressor and its best step sizes, or None if they are unknown. COLLECTIVE."""
-    searches = searches.with_values({"compressor": compressors.build(table)})
-    with searches.ranks.aborting(ProblemError):
-        searches = replace(searches, facts=measured_error.on_first_vectors(searches.setup, searches.facts))
+    searches = searches.with_values({"compressor": compressors.build(table)}).with_measured_error()
     if searches.experiment.has_auto_rounds:
         expected = workload.choose(searches).step_sizes.expected
     else:

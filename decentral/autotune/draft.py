@@ -16,7 +16,7 @@ from decentral.algorithms.amplifiers import STEP, biased_gossip, fragile_key
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices
 from decentral.algorithms.choice import Choice, Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, measured_error, modelled_choices, progress, workload
+from decentral.autotune import climb, modelled_choices, progress, workload
 from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.meter import has_error_level
@@ -145,12 +145,10 @@ class Draft(Choice):
 
     def measure(self) -> None:
         """Measure what the formulas need: the compressor's error, and a learning rate if L is unknown. COLLECTIVE."""
-        searches = self.searches
-        setup = searches.setup
+        setup = self.searches.setup
         compressor_of(setup.method).nbytes(self.facts.d, setup.hood.dtype)  # All ranks refuse an unsuitable model size.
-        with searches.ranks.aborting(ProblemError):
-            self.facts = measured_error.on_first_vectors(setup, self.facts)
-        self.searches = searches = replace(searches, facts=self.facts)
+        self.measure_compressor()
+        searches = self.searches
         if not searches.plan.finds_rate:
             return
         progress.add_keys((STEP, *searches.plan.keys))
@@ -161,6 +159,11 @@ class Draft(Choice):
             f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds"
         )
         self.searches = replace(searches, facts=self.facts.with_smoothness(1 / rate), has_tried_smoothness=True)
+
+    def measure_compressor(self) -> None:
+        """Enter the compressor's error if the formulas of the method, as it is settled now, need it. COLLECTIVE."""
+        self.searches = self.searches.with_measured_error()
+        self.facts = replace(self.facts, compression_error=self.searches.facts.compression_error)
 
     def hold_recursion(self, open_keys: list[str]) -> list[str]:
         """In a sweep, take the recursion that the method has with the defaults of the varied keys. COLLECTIVE.

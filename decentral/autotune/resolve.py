@@ -73,6 +73,7 @@ def _choose(
         takes_fallback = ladder.has_untried_fallback and draft.is_turn_of_fallback(ladder)
         if takes_fallback:
             draft.settle(ladder.fallback_values, *origin)
+            draft.measure_compressor()
         if e.has_auto_rounds:
             draft.choose_work_of_round(open_keys, only_formulas)
         else:

@@ -36,6 +36,7 @@ SURROGATE_SHARES = (0.3, 1.0)
 FEWEST_ROUNDS = 300
 """A budget that pays for fewer rounds shows nothing."""
 SPREAD_WEIGHT = 0.6
+"""See `_spread_weight`. DIGing on a long ring gets too long a step with less, and too short a one with more."""
 SPARSE_STEP = 0.7
 """With a biased sparsifier, LEAD and CEDAS get this share of the step size that suits uncompressed messages."""
 FLOOR_MARGIN = 0.7
@@ -83,7 +84,7 @@ def _on_problem(testbed: Testbed, method: Method, plan: Plan, earlier: Candidate
     if earlier is not None:
         starts = [space.point_of(earlier.numbers)]
         least_horizon = 1.5 * (earlier.rounds or 0.0)
-    if formulas[STEP] < 0.5:
+    if formulas[STEP] < 0.5:  # The losses are far steeper at the start than near the optimum.
         starts.append(formulas)
     winner = best_point(space, trials, starts, plan.rounds, least_horizon)
     if winner is None:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, progress, search
+from decentral.autotune import climb, measured_error, progress, search
 from decentral.autotune.candidate import Candidate, NoValues, Result
 from decentral.autotune.constants import MAX_DATA_ENTRIES
 from decentral.autotune.method import method_of
@@ -66,6 +66,11 @@ class Searches:
         method = method_of(self.setup)
         setup = dataclasses.replace(self.setup, method=dataclasses.replace(method, **values))
         return dataclasses.replace(self, setup=setup)
+
+    def with_measured_error(self) -> Searches:
+        """Return the searches whose facts have the compressor's error, if a formula needs it. COLLECTIVE."""
+        with self.ranks.aborting(ProblemError):
+            return dataclasses.replace(self, facts=measured_error.on_first_vectors(self.setup, self.facts))
 
     def first(self) -> Result:
         """Return the step sizes of the first attempt, or the reason why the formulas stay. COLLECTIVE."""

@@ -124,7 +124,8 @@ def pooled(case: Case) -> dict[str, Any]:
     experiment = decentral.parse(job(case, "LEAD", "unused") | {"rounds": 1})
     problem: Any = decentral.setup(experiment, formulas=True, optimum=False).problem
     for tolerance in (3e-5, 1e-5, 3e-6, 1e-6):
-        model = LogisticRegression(C=1 / (case.l2 * len(problem.y)), fit_intercept=False, tol=tolerance, max_iter=5000)
+        alpha = case.l2 * len(problem.y)
+        model = LogisticRegression(alpha=alpha, solver="lbfgs", fit_intercept=False, tol=tolerance, max_iter=5000)
         began = time.process_time()
         with host.single_threaded():
             model.fit(problem.X, problem.y)

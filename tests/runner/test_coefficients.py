@@ -82,7 +82,7 @@ def test_the_model_is_that_of_scikit_learn(problem, classes):
     mean, deviation = X.mean(axis=0), X.std(axis=0)
     theirs = linear.Ridge(alpha=0.1 * len(X))
     if classes:
-        theirs = linear.LogisticRegression(C=1 / (0.1 * len(X)), solver="newton-cg", tol=1e-12)
+        theirs = linear.LogisticRegression(alpha=0.1 * len(X), solver="newton-cg", tol=1e-12)
     theirs.fit((X - mean) / deviation, LABELS[classes])
     outcome = fit(problem, classes, {"intercept": "free"}, **SOLVE)
     model = decentral.coefficients(outcome.folder)
