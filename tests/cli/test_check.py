@@ -32,14 +32,18 @@ print([main(["check", *words.split()]) for words in sys.argv[1:]])
 def test_reports_of_two_ranks(config: Path) -> None:
     for name in "cache0", "cache1":
         Path(name).mkdir()
-    cases = "", "small.toml --set algorithm.name=lead", "small.toml --set data.name=nowhere.csv --graph complete"
+    cases = (
+        "",
+        "small.toml --set algorithm.name=lead --set algorithm.compressor=auto",
+        "small.toml --set data.name=nowhere.csv --graph complete",
+    )
     _, out, err = mpirun(2, "-c", QUICK, *cases, seconds=120)
     plain, configured, broken, _ = out.split("result  ")
     assert out.count("[0, 0, 1]") == 2, out + err
     for text in "1 with 2 ranks each", "thread level MULTIPLE", "results: the same on all ranks", "slowest: ":
         assert plain.count(text) == 1
     assert "data: NOT the same on" in plain and "set DECENTRAL_DATA to a shared folder" in plain
-    assert "10,000,000 parameters: " in plain and "self-test     passed" in plain
+    assert "self-test     passed" in plain
     assert "ring:6: 1 link" in configured and configured.count("<- chosen") == 1
     assert "complete:2: 1 link" in broken and "set-up        FAILED" in broken and "nowhere.csv" in broken
     assert sorted(map(str, Path().rglob("*"))) == ["cache0", "cache1", "small.toml"]

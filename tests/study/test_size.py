@@ -36,7 +36,7 @@ def test_an_impossible_tuning_is_refused(options, expected, command, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_run_opens_only_the_folders_that_it_may_continue(command, tmp_path, monkeypatch):
+def test_a_run_neither_opens_nor_continues_another_folder(command, tmp_path, monkeypatch):
     def noting(folder):
         with open("opened", "a") as file:  # The workers are other processes.
             print(folder, file=file)
@@ -52,8 +52,8 @@ def test_a_run_opens_only_the_folders_that_it_may_continue(command, tmp_path, mo
 
     monkeypatch.setattr(Attempt, "_take_first_state", note_first_round(Attempt._take_first_state))
     assert command("study", "s.toml", "--set", "rounds=8", "--set", "record.early_stopping=4").status == 0
-    assert len(Path("opened").read_text().split()) == 6
-    assert Path("first rounds").read_text().split() == ["5"] * 6
+    assert not Path("opened").exists()
+    assert Path("first rounds").read_text().split() == ["0"] * 6
 
 
 def note_first_round(take_first_state):

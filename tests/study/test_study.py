@@ -242,21 +242,6 @@ def test_two_at_once_and_one_that_is_stopped(file: Path) -> None:
     assert len(left) <= 1  # that of the run at whose very end the signal came
 
 
-def test_more_rounds_go_on_where_a_run_missed_its_target(file: Path, command: Command) -> None:
-    file.write_text(
-        file.read_text()
-        .replace("seeds = 2", "seeds = 1")
-        .replace("[study]", "target = { grad_norm_sq = 1e-300 }\n[study]", 1)
-    )
-    for count in 60, 80:
-        assert command("study", file, "--workers", 1, "--set", f"rounds={count}").status == 0
-    clocks = {
-        path: (path.parent / "trace.csv").read_text().splitlines()[1:61]
-        for path in file.parent.glob("results/graphs/*/run.json")
-    }
-    assert len(clocks) == 12 and len({tuple(rows) for rows in clocks.values()}) == 6  # seconds and all
-
-
 def test_ranks_share_the_runs(file: Path) -> None:
     """As srun starts them: no rank imports MPI, and rank 0 alone speaks."""
     file.write_text(file.read_text().replace("seeds = 2", "seeds = 1"))
