@@ -20,7 +20,7 @@ from decentral.autotune import constants as c
 from decentral.autotune import prices, surrogate
 from decentral.autotune.meter import has_error_level
 from decentral.autotune.method import Method, has_floor, method_of
-from decentral.autotune.space import is_compressed, open_keys
+from decentral.autotune.space import open_keys
 from decentral.errors import counted
 from decentral.estimators import LOCAL
 from decentral.kinds import kind_of
@@ -30,13 +30,11 @@ from decentral.problems.quadratic import Quadratic
 
 MAX_RESTARTS, STRONG_RESTARTS = 3, 5
 """The most restarts, and those under strong compression."""
-SEARCH_SECONDS = 2.0
+SEARCH_SECONDS = 3.6
 """The budget of complete runs, in the counted seconds of `prices`."""
-NOISY_BUDGET = 1.8
-"""The factor on it for minibatches or coarse messages. Such runs take more rounds, and hide their instabilities for longer."""
-LEAST_ROUNDS, LEAST_PASSES = 8000, 500
+LEAST_ROUNDS, LEAST_PASSES = 16_000, 500
 """Trials run on the problem if the budget pays for these rounds, and with variance reduction for these passes over the data."""
-LEAST_NOISY_ROUNDS = 1500
+LEAST_NOISY_ROUNDS = 2700
 """The same with `sgd`, whose noise the surrogate lacks."""
 GRADIENT_SECONDS = 2e-3
 """The highest price of a pass over the data for trials with `sgd`, and for a check of the surrogate's values."""
@@ -160,18 +158,14 @@ def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], k
     method = method_of(setup)
     strong = is_strong(method, facts.d)
     is_sgd = facts.estimator == "sgd"
-    seconds = SEARCH_SECONDS
-    if (facts.stochastic and not is_sgd) or is_compressed(method, facts.d):
-        seconds *= NOISY_BUDGET
-    plan = Plan("the problem is smooth and convex", Place.PROBLEM, keys, seconds, has_noise_floor=is_sgd)
+    plan = Plan("the problem is smooth and convex", Place.PROBLEM, keys, SEARCH_SECONDS, has_noise_floor=is_sgd)
     if setup.data is not None and setup.data.shares is not None:
         plan = replace(plan, why="the samples stay on their ranks", place=Place.SURROGATE)
     elif _data_entries(setup, facts) > MAX_SAMPLED_ENTRIES:
         plan = replace(plan, why="the data set is large", place=Place.SURROGATE)
-    elif not _is_affordable(setup, facts, seconds):
+    elif not _is_affordable(setup, facts):
         may_check = not is_sgd and prices.on_problem(setup, facts).gradient <= GRADIENT_SECONDS
         plan = replace(plan, why="runs on the problem are costly", place=Place.SURROGATE, may_check=may_check)
-        plan = replace(plan, seconds=seconds if strong else SEARCH_SECONDS)
 
     why_held = _why_step_is_held(setup, facts, target, plan)
     if why_held and strong and mixing_field(method):
@@ -186,10 +180,10 @@ def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], k
     return plan
 
 
-def _is_affordable(setup: Setup, facts: Facts, seconds: float) -> bool:
+def _is_affordable(setup: Setup, facts: Facts) -> bool:
     """Whether the budget pays for enough rounds on the problem."""
     price = prices.on_problem(setup, facts)
-    rounds = seconds / price.round
+    rounds = SEARCH_SECONDS / price.round
     if facts.estimator == "sgd":
         return rounds >= LEAST_NOISY_ROUNDS and price.gradient <= GRADIENT_SECONDS
     passes = rounds * prices.steps_of(method_of(setup), facts) * facts.batch / max(1.0, facts.samples)

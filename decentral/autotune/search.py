@@ -21,18 +21,18 @@ from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.horizons import Winner, best_point
 from decentral.autotune.meter import Meter, needs_optimum
 from decentral.autotune.method import Method
-from decentral.autotune.plan import LEAST_ROUNDS, Place, Plan
+from decentral.autotune.plan import Place, Plan
 from decentral.autotune.prices import Budget
 from decentral.autotune.scorer import Trials
-from decentral.autotune.space import Space, is_nearly_exact, max_reference_step
+from decentral.autotune.space import Space, is_compressed, is_nearly_exact, max_reference_step
 from decentral.autotune.testbed import Subject, Testbed, for_any_width
 from decentral.neighborhood import InProcess
 from decentral.problems.reference import optimum
 
-CHECKING_RUNS = 5
+CHECKING_RUNS = 6
 """The values of the surrogate are checked on the problem if the budget pays for so many complete runs there."""
-SURROGATE_SHARES = (0.3, 1.0)
-"""The budget on the surrogate, as a share of the plan's. It grows to the second where `LEAST_ROUNDS` need that."""
+SURROGATE_SHARES, FEW_AGENTS = (1 / 6, 0.6), 8
+"""The share of the budget on the surrogate. It grows from the first to the second as the root of the agents, beyond a few."""
 FEWEST_ROUNDS = 300
 """A budget that pays for fewer rounds shows nothing."""
 SPREAD_WEIGHT = 0.6
@@ -141,8 +141,11 @@ def _with_exact_gradients(subject: Subject, method: Method, plan: Plan, testbed:
         target = {name: FLOOR_MARGIN * model.captured * level for name, level in target.items()}
     meter = Meter(model, target, facts.L, model.optimum, _spread_weight(plan))
     price = prices.on_surrogate(method, facts, model)
-    least_seconds, most_seconds = (share * plan.seconds for share in SURROGATE_SHARES)
-    budget = Budget(min(max(LEAST_ROUNDS * price.round, least_seconds), most_seconds))
+    least_share, most_share = SURROGATE_SHARES
+    share = least_share * math.sqrt(max(1.0, facts.agents / FEW_AGENTS))
+    if is_compressed(method, facts.d):  # It has more keys, and needs more rounds.
+        share *= 2
+    budget = Budget(plan.seconds * min(share, most_share))
     hood = InProcess(setup.graph, setup.weights)
     trials = Trials(meter, hood, None, price, budget, for_any_width(compressor_of(method), facts.d))
     if trials.affordable_rounds < FEWEST_ROUNDS:

@@ -142,10 +142,10 @@ def test_a_search_keeps_to_its_budget(monkeypatch: pytest.MonkeyPatch, algorithm
             yield reading
 
     monkeypatch.setattr(Trials, "_readings", counted)
-    monkeypatch.setattr(plan, "SEARCH_SECONDS", 0.5)
+    monkeypatch.setattr(plan, "SEARCH_SECONDS", 0.9)
     table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:16"}}
     assert decentral.setup(parsed(algorithm=algorithm, target=target, **table), optimum=False).expected is not None
-    assert 0 < max(price * count for price, count in rounds.items()) < 1.5 * plan.NOISY_BUDGET * plan.SEARCH_SECONDS
+    assert 0 < max(price * count for price, count in rounds.items()) < 1.5 * plan.SEARCH_SECONDS
 
 
 @pytest.mark.parametrize("samples", [10, 40], ids=["their span", "principal directions"])

@@ -13,14 +13,14 @@ def no_search(monkeypatch):
 
 @pytest.fixture
 def short_search(monkeypatch):
-    """Search with an eighth of the budget, and with trials of a few steps on a network."""
+    """Search with a tenth of the budget, and with trials of a few steps on a network."""
     from decentral.autotune import constants, plan
 
-    monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", plan.SEARCH_SECONDS / 8)
+    monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", plan.SEARCH_SECONDS / 10)
     monkeypatch.setattr("decentral.autotune.climb.RATE_GRADIENTS", (3, 6))
     monkeypatch.setattr(constants, "RATE_ROUNDS", 2)
-    monkeypatch.setattr(plan, "LEAST_ROUNDS", plan.LEAST_ROUNDS / 8)
-    monkeypatch.setattr(plan, "LEAST_PASSES", plan.LEAST_PASSES / 8)
+    monkeypatch.setattr(plan, "LEAST_ROUNDS", plan.LEAST_ROUNDS / 10)
+    monkeypatch.setattr(plan, "LEAST_PASSES", plan.LEAST_PASSES / 10)
     monkeypatch.setattr(plan, "SHORT_RUN", 6)
     monkeypatch.setattr("decentral.autotune.plan.REFINING_ROUNDS", 6)
 
