@@ -12,6 +12,8 @@ from decentral.errors import ConfigError
 from decentral.launcher import exits
 
 _pending: list[Cleanup] = []
+_has_inherited_mpi = False
+"""Whether this is the fork of a rank. A worker of `multiprocessing` runs `atexit` too, and would hang in a call of MPI."""
 is_explicit = False
 """Whether the script has called `MPI.Finalize()`, which may not have returned yet."""
 is_watched = False
@@ -31,7 +33,16 @@ class Cleanup:
     def run(self) -> None:
         if self in _pending:
             _pending.remove(self)
-            self._function()
+            if not _has_inherited_mpi:
+                self._function()
+
+
+def _note_fork() -> None:
+    global _has_inherited_mpi
+    _has_inherited_mpi = _is_running()
+
+
+os.register_at_fork(after_in_child=_note_fork)
 
 
 def on_finalize(*_attribute: object) -> None:

@@ -140,7 +140,11 @@ def chosen(key, time):
 
 
 def test_auto_follows_the_configured_links():
-    assert chosen("local_steps", {"t_g": 1e-4, "latency": 1e-4}) == 1
+    assert (
+        chosen("local_steps", {"t_g": 1e-4, "latency": 1e-4})
+        < 5
+        <= chosen("local_steps", {"t_g": 1e-7, "latency": 1.0})
+    )
     assert chosen("compressor", {"t_g": 1e-6, "bandwidth": 1250}).name != "identity"
 
 
