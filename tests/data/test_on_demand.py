@@ -186,6 +186,8 @@ def test_the_search_reads_only_a_subsample_of_a_mapped_file(tmp_path, monkeypatc
     monkeypatch.setattr("decentral.data.lazy.SMALL", 0)
     for module in (searches, surrogate):
         monkeypatch.setattr(module, "MAX_DATA_ENTRIES", 1000)
+    monkeypatch.setattr("decentral.autotune.plan.GRADIENT_SECONDS", 0)
+    monkeypatch.setattr("decentral.autotune.plan.LEAST_ROUNDS", 10**9)
     e = decentral.configure(algorithm="nids", estimator="full", l2=0.3, graph=f"path:{ranks.size}", data={"path": path})
     alone = decentral.setup(e, ranks=Ranks(), optimum=False)
     held = []

@@ -11,7 +11,8 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 @pytest.fixture
 def gloo(tmp_path, monkeypatch):
-    # Without CUDA, PyTorch cannot make a future for a GPU.
+    # Without CUDA, PyTorch cannot make a future for a GPU. The hook's lazy annotation must still name the real class.
+    assert decentral.torch.compression_hook.__annotations__["return"] == torch.futures.Future[torch.Tensor]
     monkeypatch.setattr("decentral.torch.ddp.compression.Future", lambda devices: torch.futures.Future())
     ranks = Ranks.start()
     store = torch.distributed.FileStore(ranks.all_gather(str(tmp_path / "store"))[0], ranks.size)
