@@ -117,7 +117,7 @@ class Outcome:
             If the run has missed its target, `rounds`, `row`, `x` and the trace are those of its best attempt.
         again: Whether the run had ended earlier, so that this result was read from its folder.
         signal: The number of the signal that interrupted the run, or 0.
-        expected: The number of rounds that the step-size search predicted for reducing the error by ten orders of
+        expected: The number of rounds that the step-size search expected for reducing the error by ten orders of
             magnitude. It is None if there is no such prediction, or if the result was read from the folder.
         lost: Always empty in the result of `run`. Agents that crashed or were removed are listed in `record["lost"]`.
         own_folder: The run folder as this rank names it, if that may differ from `folder`, which is rank 0's.

@@ -5,12 +5,14 @@ import warnings
 import networkx as nx
 import numpy as np
 import pytest
+from scipy import sparse
 from scipy.stats import norm
 
 import decentral
 from decentral import runner
 from decentral.cli.preview import preview
 from decentral.errors import RunWarning
+from decentral.linear_model import Ridge
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import complete, load_problem
 from decentral.preparation.reading import Reading
@@ -145,3 +147,13 @@ def test_form_e_is_over_relaxed_if_its_messages_are_nearly_exact(keys, relaxatio
 @pytest.mark.core
 def test_lead_with_local_steps_gets_the_same_freedom():
     assert decentral.setup(job(algorithm="lead", local_steps="auto", published=False)).method.mixing_step > 1
+
+
+def test_least_squares_on_nearly_orthogonal_rows_gets_a_stable_batch():
+    """Preconditioned, rows of rare codes are about equally long, and hardly overlap."""
+    rng = np.random.default_rng(0)
+    rows, levels = 8000, 2200
+    X = sparse.csr_array((np.ones(rows), (np.arange(rows), rng.integers(levels, size=rows))), shape=(rows, levels))
+    X = sparse.hstack([rng.lognormal(10, 0.6, (rows, 1)), X]).tocsr()
+    y = X[:, 1:] @ rng.normal(size=levels) + rng.normal(size=rows)
+    assert Ridge(alpha=0.3, max_iter=300).fit(X, y).n_iter_[0] < 150

@@ -8,6 +8,7 @@ FULL = {"name": "full"}
 SAGA = {"name": "saga", "batch": 6}
 CASES = [  # method, compressor, estimator, given values, graph, l2, and three times the rounds that it has needed
     ("lt-admm-cc", "quantize:4", FULL, {"step_size": 1.4}, "path:4", 0.02, 150),
+    ("lt-admm-cc", "quantize:4", FULL, {"dual_step": 0.18, "local_steps": 5}, "ring:8", 0.01, 1380),
     ("lt-admm-cc", "quantize:2", FULL, {"step_size": 0.95, "dual_step": 0.022}, "ring:4", 0.02, 240),
     ("lt-admm-cc", "quantize:8", SAGA, {"step_size": 0.16, "reference_step": 1.0}, "star:5", 0.1, 990),
     ("lt-admm-cc", "top-k:6", SAGA, {"dual_step": 0.09}, "ring:6", 0.02, 720),
