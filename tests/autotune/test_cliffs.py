@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune.candidate import Candidate
+from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.own_models import Scorer
 from decentral.autotune.scorer import Trials
 from decentral.autotune.searches import Searches
@@ -182,10 +182,15 @@ def test_a_restart_keeps_a_safe_over_relaxation(monkeypatch):
     assert (second["step_size"], second["mixing_step"]) == (5.0, 1.9)
 
 
-@pytest.mark.parametrize(("rounds", "restart"), [(2000, 2000), (5000, 2060)])
+@pytest.mark.parametrize(("rounds", "restart"), [(1000, 1000), (5000, 1040)])
 def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(monkeypatch, rounds, restart):
-    stalling = {"dual_step": 0.05, "reference_step": 1.0, "relaxation": 0.1875}
-    monkeypatch.setattr(Searches, "first", lambda searches: Candidate(stalling, expected=1e5))
+    """The search finds values that converge, so here the first attempt keeps those of the formulas."""
+    first = Searches.first
+
+    def fails_at_first(searches):
+        return first(searches) if searches.setup.method.edge_update == "plain" else NoValues.DIVERGED
+
+    monkeypatch.setattr(Searches, "first", fails_at_first)
     keys = {
         "graph": "ring:6",
         "data": {"name": "synthetic", "features": 20, "samples": 40},
