@@ -54,13 +54,19 @@ class Winner:
 
 
 def best_point(
-    space: Space, trials: Trials, starts: Sequence[Values], floor_rounds: int, least_horizon: float = 0.0
+    space: Space,
+    trials: Trials,
+    starts: Sequence[Values],
+    floor_rounds: int,
+    least_horizon: float = 0.0,
+    overtime: float = 0.0,
 ) -> Winner | None:
     """Return the best point that the budget finds, or None if all trials diverge.
 
     Args:
         floor_rounds: The rounds of a run that has an error floor. For an exact one it is 0, and they have no influence.
         least_horizon: The fewest rounds of a trial that does not reach the target.
+        overtime: Further seconds for longer trials, if none of the first has reached it.
     """
     is_noisy = trials.estimator is not None and trials.estimator.name == "sgd"
     horizon = max(trials.affordable_rounds / TRIALS, least_horizon, WARM_UP)
@@ -78,7 +84,8 @@ def best_point(
     elif has_floor:
         return _for_whole_run(scorer, best, floor_rounds, is_noisy)
     else:
-        best = _with_longer_trials(scorer, best)
+        trials.budget.spend(-overtime)
+        best = _with_longer_trials(replace(scorer, is_patient=True) if overtime else scorer, best)
     if best is None or not (best.cost.is_finished or best.cost.error < 1):
         return None
     return Winner(*best)

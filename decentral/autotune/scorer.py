@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.algorithms.amplifiers import STEP
 from decentral.autotune import progress
 from decentral.autotune.compass import Trial, Values
 from decentral.autotune.constants import DIVERGED
@@ -47,11 +48,13 @@ class Cost:
     Attributes:
         rounds: Those to the target, or inf.
         error: Without the target, the relative error at the end, or inf if the trial has diverged or fallen behind.
+        scale: That of its point.
     """
 
     rounds: float
     error: float = 0.0
     readings: tuple[Reading, ...] = field(default=(), compare=False, repr=False)
+    scale: float = field(default=1.0, compare=False)
 
     @property
     def is_finished(self) -> bool:
@@ -120,6 +123,7 @@ class CompleteRuns:
     Attributes:
         horizon: The most rounds of a trial.
         has_floor: Whether the error may level off. A smaller step size then is behind at first, and ahead at the end.
+        is_patient: Whether a longer step than the best may lag. On a large graph, it does for most of its rounds.
         costs: The cost of each point that has been tried.
     """
 
@@ -128,6 +132,7 @@ class CompleteRuns:
     horizon: int
     has_floor: bool
     seed: int = SEED
+    is_patient: bool = False
     costs: dict[tuple[str, ...], Trial[Cost]] = field(default_factory=dict, init=False)
 
     def __call__(self, point: Values, best: Cost) -> Cost:
@@ -138,11 +143,12 @@ class CompleteRuns:
         if name not in self.costs:
             if best < FAILED and self.trials.affordable_rounds < min(best.rounds, self.horizon) / 2:
                 return FAILED
-            self.costs[name] = Trial(point, self._cost(method, best))
+            self.costs[name] = Trial(point, self._cost(method, best, point[STEP]))
         cost = self.costs[name].cost
         return cost if cost.clearly_beats(best) else FAILED
 
-    def _cost(self, method: Method, best: Cost) -> Cost:
+    def _cost(self, method: Method, best: Cost, scale: float = 1.0) -> Cost:
+        may_catch_up = self.has_floor or (self.is_patient and scale > best.scale)
         meter = self.trials.meter
         hold = 1.0 if meter.judges_agents and not self.has_floor else HOLD
         readings: list[Reading] = []
@@ -154,14 +160,14 @@ class CompleteRuns:
             if reading.miss <= 1:
                 reached = min(reached, _crossing(readings))
                 if reading.k >= min(hold * reached, self.horizon):
-                    return Cost(reached, 0.0, tuple(readings))
+                    return Cost(reached, 0.0, tuple(readings), scale)
                 continue
             reached = math.inf
-            if reading.k >= ROUNDS_GAIN * best.rounds or (not self.has_floor and _is_behind(readings, best)):
+            if reading.k >= ROUNDS_GAIN * best.rounds or (not may_catch_up and _is_behind(readings, best)):
                 return FAILED
             if reading.k >= self.horizon:
                 break
-        return Cost(math.inf, _final_error(readings), tuple(readings))
+        return Cost(math.inf, _final_error(readings), tuple(readings), scale)
 
 
 def _final_error(readings: list[Reading]) -> float:

@@ -14,6 +14,7 @@ import numpy as np
 from decentral.algorithms.amplifiers import STEP, is_strong
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.run_length import UNLIMITED
 from decentral.autotune import moves, prices, surrogate
 from decentral.autotune.candidate import Candidate, NoValues, Result
 from decentral.autotune.constants import DIGITS
@@ -33,6 +34,8 @@ CHECKING_RUNS = 6
 """The values of the surrogate are checked on the problem if the budget pays for so many complete runs there."""
 SURROGATE_SHARES, FEW_AGENTS = (1 / 6, 0.6), 8
 """The share of the budget on the surrogate. It grows from the first to the second as the root of the agents, beyond a few."""
+MOST_OVERTIME = 2.0
+"""The most further budgets of a run with rounds = "auto" whose first trials do not reach the target."""
 FEWEST_ROUNDS = 300
 """A budget that pays for fewer rounds shows nothing."""
 SPREAD_WEIGHT = 0.6
@@ -152,7 +155,10 @@ def _with_exact_gradients(subject: Subject, method: Method, plan: Plan, testbed:
         return NoValues.TOO_COSTLY
     formulas = Formulas(method, facts, problem_facts=subject.facts)
     space = Space(formulas, plan.keys, max_reference_step(method, facts.d))
-    winner = best_point(space, trials, moves.starts(space), plan.rounds)
+    overtime = 0.0
+    if setup.rounds == UNLIMITED:  # On a large graph, short trials favor short steps. This run will take long anyway.
+        overtime = plan.seconds * float(np.clip(facts.agents / FEW_AGENTS - 1, 0, MOST_OVERTIME))
+    winner = best_point(space, trials, moves.starts(space), plan.rounds, overtime=overtime)
     if winner is None:
         return NoValues.DIVERGED
     return _candidate(subject, plan, space, winner, meter, Place.SURROGATE)

@@ -82,6 +82,7 @@ class Searches:
         if e.factors:  # They act after the search, so one search serves them all.
             del table[FACTORS]
         key = f"{method} {table} {self.setup.oracle.estimator} {vars(self.facts)} {e.target} {self.plan!r}"
+        key += f" {e.has_auto_rounds}"
         if self.plan.place is Place.RANKS:  # These trials depend on the seed and the starting points.
             key += e.essence
         if key not in self.cache:

@@ -187,3 +187,11 @@ def test_diging_converges_on_a_long_ring(agents):
     keys = {"graph": f"ring:{agents}", "problem": {"name": "quadratic", "d": 10, "mu": 0.1}, "algorithm": "diging"}
     outcome = decentral.run(keys | {"target": {"grad_norm_sq": 1e-8}, "rounds": 20_000, "every": 50})
     assert outcome.status == "target"
+
+
+@pytest.mark.long
+def test_lead_keeps_its_long_step_on_a_large_graph():
+    """Its trials lag behind those of shorter steps for thousands of rounds. Half the step size takes 11,000."""
+    keys = {"graph": "ring:64", "data": {"name": "a9a", "split": "sorted"}, "problem": {"l2": 1e-4}, "published": True}
+    keys |= {"algorithm": {"name": "lead", "estimator": "saga", "compressor": "quantize:8"}, "target": TARGET}
+    assert decentral.run(keys | {"rounds": "auto"}).rounds < 8000
