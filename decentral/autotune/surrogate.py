@@ -147,8 +147,8 @@ def grad_norm_sq(problem: Problem, x: Array) -> float:
     return float(np.square(gradients_at(problem, x).mean(axis=0)).sum())
 
 
-def lbfgs_path(problem: Problem, L: float, level: float, gradients: int) -> tuple[list[Array], int]:
-    """Run L-BFGS from zero, and return its iterates and the number of gradients used.
+def lbfgs_path(problem: Problem, L: float, level: float, gradients: int) -> list[Array]:
+    """Run L-BFGS from zero, and return its iterates.
 
     It stops when ‖∇F‖² reaches `level` or has fallen by a factor of 1e10, or after `gradients` gradients.
     F is convex and L-smooth, so the directional derivative tells whether a step was too long, and F is never evaluated.
@@ -171,13 +171,13 @@ def lbfgs_path(problem: Problem, L: float, level: float, gradients: int) -> tupl
             if new @ p <= -0.5 * (g @ p):
                 break
             if used >= gradients:
-                return path, used
+                return path
             p *= max(0.1, (g @ p) / ((g - new) @ p))
         y, g = new - g, new
         path.append(path[-1] + p)
         if p @ y > 0:
             pairs, scale = [*pairs[1 - LBFGS_MEMORY :], (p, y, 1 / (p @ y))], (p @ y) / (y @ y)
-    return path, used
+    return path
 
 
 def directions(agents: int, d: int) -> int:

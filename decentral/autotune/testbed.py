@@ -80,7 +80,7 @@ class Testbed:
         tolerance = 0.0
         if metric == "grad_norm_sq":
             tolerance = levels[metric] / (100 if method.floor else 1)
-        path, _ = surrogate.lbfgs_path(problem, facts.L, tolerance, LBFGS_GRADIENTS)
+        path = surrogate.lbfgs_path(problem, facts.L, tolerance, LBFGS_GRADIENTS)
         optimum = path[-1]
         if metric == "gap":
             path, initial = _until_gap(problem, path, levels[metric])
