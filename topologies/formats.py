@@ -38,7 +38,7 @@ GEXF_TYPES = {
     "boolean": "boolean",
 }
 """What NetworkX calls the types of GEXF's attributes. The others, such as lists, are read as text."""
-PAJEK_SECTIONS = ("network", "edges", "arcs", "edgeslist", "arcslist", "matrix")
+PAJEK_SECTIONS = ("edges", "arcs", "edgeslist", "arcslist", "matrix")
 
 
 def _declared(
@@ -158,13 +158,13 @@ def pajek(text: str) -> Links:
                 nodes = {i + 1: {} for i in range(int(words[1]))}
             elif section in ("partition", "vector"):  # properties of the vertices follow
                 break
-            elif section not in PAJEK_SECTIONS or section == "network" and nodes:
+            elif nodes and section not in PAJEK_SECTIONS:  # Before the vertices, lines such as *Date describe the file.
                 raise ValueError(f'"{line.strip():.40}" is an unknown section, or starts a second network')
         elif section == "vertices":
             if int(words[0]) not in nodes:
                 raise ValueError(f"vertex {words[0]} is not between 1 and {len(nodes)}")
             nodes[int(words[0])] = {"label": words[1]} if words[1:] else {}
-        else:
+        elif nodes or section in PAJEK_SECTIONS:
             row += 1
             links += _pajek_links(section, words, row, len(nodes))
     directed = any(link.one_way for link in links)

@@ -120,6 +120,9 @@ ORDINARY = {
     "dimacs.txt": lambda s: f"c graph\np edge {s.n} {s.m}\n" + lines("e {} {}", s.one),
     "pace.txt": lambda s: f"p tw {s.n} {s.m}\n" + table(s.one),
     "pajek.net": lambda s: f"*Vertices {s.n}\n*Edges\n" + table(s.one),
+    "pajek-notes.net": lambda s: (
+        f'*Network a\n*Description "b"\nc d\n*Date 1\n*Vertices {s.n}\n*Edges\n' + table(s.one)
+    ),
     "sheet.csv": lambda s: "\ufeffLinks;;\r\n;;\r\nvon;nach;km\r\n" + lines("{};{};1,5\r", s.named),
     "sheet-matrix.tsv": lambda s: table(np.c_[CITIES[: s.n], s.a], "\t", ["city", *s.cities]),
     "printed-items.txt": lambda s: lines("{}: {}", s.cities.items()),
