@@ -2,7 +2,7 @@
 
 A `Pipeline` fits its scaler to this rank's rows, and `OneVsRestClassifier` numbers this rank's classes. The estimator gets
 only the results. So it finds these objects on the call stack, and the ranks compare hashes of what they have fitted.
-What cannot be hashed is refused.
+What cannot be hashed is refused, and so is a function, which may use the statistics of the rows that it is given.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ import inspect
 from collections.abc import Iterator
 from numbers import Integral
 from typing import Any, NamedTuple
+
+import numpy as np
 
 from decentral.errors import EstimatorError
 from decentral.linear_model.pooling import on_each
@@ -26,7 +28,7 @@ STEP_REMEDY = (
 SEED_REMEDY = "Give it the same random_state on all ranks"
 REMEDIES = {
     "classes_": "Fit LogisticRegression without it, which takes the classes of all ranks",
-    "transformer_": "Give it func and inverse_func instead. Ridge needs no scaling of y",
+    "transformer_": "Transform y before the fit, or give it NumPy functions such as func=np.log1p. Ridge needs no scaling of y",
     "code_book_": SEED_REMEDY,
     "order_": SEED_REMEDY,
     "n_features_to_select": "Give all ranks the same number of columns to select",
@@ -43,6 +45,10 @@ BOOKKEEPING = (
     "ranks",
 )
 """These attributes of a fitted step do not affect its output."""
+
+
+class OpaqueError(Exception):
+    """A step runs code whose effect the ranks cannot compare. The message names that code."""
 
 
 class Choice(NamedTuple):
@@ -125,6 +131,11 @@ def _draws_columns(bagging: Any) -> bool:
 def _hash_of_choice(choice: Choice) -> str:
     try:
         return _hash(choice.value)
+    except OpaqueError as error:
+        raise EstimatorError(
+            f"the ranks cannot compare {choice.name}, because {error} may use statistics of these rows, such as their "
+            f'maximum. If it treats each row alone, pass allow="{OWN_PREPROCESSING}". Otherwise: {choice.remedy}'
+        ) from None
     except Exception as error:
         cause = type(error).__name__
         raise EstimatorError(
@@ -134,30 +145,39 @@ def _hash_of_choice(choice: Choice) -> str:
 
 
 def _hash(value: Any) -> str:
-    """Raises an error of pickle if the value cannot be compared. Whoever has a caller has joblib, with scikit-learn."""
+    """Raises OpaqueError or an error of pickle if the value cannot be compared. Whoever has a caller has joblib."""
     import joblib
 
-    try:
-        return str(joblib.hash(_state(value)))
-    except Exception:
-        if hasattr(value, "__sklearn_tags__") and not value.__sklearn_tags__().requires_fit:
-            return type(value).__name__
-        raise
+    return str(joblib.hash(_state(value)))
 
 
 def _state(value: Any) -> Any:
     """Return what determines the output of a fitted step, with hashes in place of the steps within it."""
     if type(value) in (list, tuple):
         return [_part(one) for one in value]
+    if hasattr(value, "transform") and _is_only_code(value):
+        raise OpaqueError(f"{type(value).__name__}.transform")
     if not isinstance(value, BaseEstimator):
         return value
     if hasattr(value, "get_support") and hasattr(value, "n_features_in_"):  # Other scores may select the same columns.
         return value.get_support(), getattr(value, "feature_names_in_", None)
     if hasattr(value, "transformers_"):  # A ColumnTransformer may find its columns at other positions.
         return [(_hash(part), columns) for _, part, columns in value.transformers_ if part != "drop"]
-    given_functions = [name for name, one in value.get_params(deep=False).items() if inspect.isfunction(one)]
-    left_out = (*BOOKKEEPING, *given_functions)
-    return type(value).__name__, {name: _part(one) for name, one in vars(value).items() if name not in left_out}
+    for given in value.get_params(deep=False).values():
+        if callable(given) and not isinstance(
+            given, type | np.ufunc | BaseEstimator
+        ):  # A ufunc treats each entry alone.
+            raise OpaqueError(f"its function {getattr(given, '__name__', type(given).__name__)}")
+    kept = {name: one for name, one in vars(value).items() if name not in BOOKKEEPING}
+    return type(value).__name__, {name: _part(one) for name, one in kept.items()}
+
+
+def _is_only_code(step: Any) -> bool:
+    """Whether this is a transformer from outside scikit-learn that has fitted nothing."""
+    if isinstance(step, type) or not hasattr(step, "fit") or type(step).__module__.startswith("sklearn."):
+        return False
+    fitted = {name for name in getattr(step, "__dict__", ()) if name.endswith("_")}
+    return fitted <= {"n_features_in_", "feature_names_in_"}
 
 
 def _part(value: Any) -> Any:

@@ -1,13 +1,14 @@
 """Pipelines and wrappers of scikit-learn on ranks give the model of the pooled rows, or a refusal on all ranks."""
 
 import threading
+from functools import partial
 
 import numpy as np
 import pandas as pd
 import pytest
 from sklearn import linear_model as peer
 from sklearn import preprocessing as steps
-from sklearn.base import BaseEstimator, clone
+from sklearn.base import BaseEstimator, TransformerMixin, clone
 from sklearn.compose import TransformedTargetRegressor, make_column_transformer
 from sklearn.decomposition import PCA, TruncatedSVD
 from sklearn.ensemble import BaggingRegressor, StackingRegressor, VotingClassifier
@@ -110,7 +111,7 @@ def test_a_step_that_each_rank_has_fitted_differently_is_refused(world, step):
     "step",
     [
         on_numbers(steps.PolynomialFeatures()),
-        on_numbers(make_pipeline(steps.Normalizer(), steps.FunctionTransformer(lambda X: X**2))),
+        on_numbers(make_pipeline(steps.Normalizer(), steps.FunctionTransformer(np.square))),
         on_numbers(VarianceThreshold()),
         on_numbers(SimpleImputer(strategy="constant")),
         make_column_transformer((steps.OneHotEncoder(categories=[WORDS]), ["ward"]), ("passthrough", ["age"])),
@@ -174,7 +175,7 @@ def test_a_wrapper_must_not_choose_its_own_targets_or_columns(world):
     X = np.random.default_rng(world.rank).normal(size=(30, 8))
     y = np.exp(X[:, 0])
     ridge = Ridge(tol=1e-2)
-    assert_refused(world, TransformedTargetRegressor(ridge, transformer=steps.StandardScaler()), X, y, "inverse_func")
+    assert_refused(world, TransformedTargetRegressor(ridge, transformer=steps.StandardScaler()), X, y, "func=np.log1p")
     TransformedTargetRegressor(ridge, func=np.log, inverse_func=np.exp).fit(X, y)
     assert_refused(world, BaggingRegressor(ridge, 1, max_features=4, random_state=world.rank), X, y, "random_state")
     BaggingRegressor(ridge, 1, max_features=4, random_state=0).fit(X, y)
@@ -195,15 +196,37 @@ def test_columns_are_selected_and_stacked_only_by_what_is_common(world):
     StackingRegressor([("common", ridge)], ridge, cv=2).fit(X, X[:, 1])
 
 
-def test_what_cannot_be_compared_is_refused_unless_it_is_allowed_or_needs_no_fit(world):
+def by_maximum(X):
+    return X / X.max(axis=0)
+
+
+class ByMaximum(TransformerMixin, BaseEstimator):
+    def fit(self, X, y=None):
+        return self
+
+    def transform(self, X):
+        return by_maximum(X)
+
+
+@pytest.mark.parametrize(
+    ("step", "reason"),
+    [
+        (Locked(), "cannot be pickled"),
+        (LockedWithoutFit(), "LockedWithoutFit.transform"),
+        (steps.FunctionTransformer(lambda X: X / X.max(axis=0)), "function <lambda>"),
+        (steps.FunctionTransformer(by_maximum), "function by_maximum"),
+        (steps.FunctionTransformer(partial(by_maximum)), "function partial"),
+        (make_pipeline(steps.Normalizer(), steps.FunctionTransformer(steps.scale)), "function scale"),
+        (ByMaximum(), "ByMaximum.transform"),
+    ],
+)
+def test_what_cannot_be_compared_is_refused_unless_it_is_allowed(world, step, reason):
     X, y = site(world.rank)
     X = X[["age", "dose"]]
-    assert_refused(
-        world, make_pipeline(Locked(), Ridge()), X, y, 'cannot compare .*"locked".*allow="own_preprocessing"'
-    )
-    right = Ridge(algorithm="newton").fit(X, y).coef_
-    for step, allow in ((Locked(), "own_preprocessing"), (LockedWithoutFit(), ())):
-        assert np.array_equal(make_pipeline(step, Ridge(algorithm="newton", allow=allow)).fit(X, y)[-1].coef_, right)
+    assert_refused(world, make_pipeline(step, Ridge()), X, y, f'cannot compare .*{reason}.*allow="own_preprocessing"')
+    ridge = Ridge(algorithm="newton", allow="own_preprocessing")
+    right = clone(ridge).fit(step.fit_transform(X), y).coef_
+    assert np.array_equal(make_pipeline(step, ridge).fit(X, y)[-1].coef_, right)
 
 
 def test_steps_on_a_common_table_pass_unless_they_are_unseeded(world):
