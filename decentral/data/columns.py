@@ -235,12 +235,12 @@ def _refusal(
 
     found = [fault for _, fault in sorted(faults)]
     sentences = [f"{source.path}, {listed(found, 12, '; ')}"]
+    if bad := {c for c, _ in faults} - {roles.label}:
+        sentences.append(f"To leave out columns, set data.drop = {listing(roles.dropped | bad)}")
     if unclear:
         sentences.append(f"To one-hot encode the values, set data.categorical = {listing(roles.categorical | unclear)}")
     if numbers:
         sentences.append(f"To keep the numbers, set data.numeric = {listing(roles.numeric | numbers)}")
-    if bad := {c for c, _ in faults} - {roles.label}:
-        sentences.append(f"Or leave out columns by data.drop = {listing(roles.dropped | bad)}")
     return ". ".join([*sentences, *remedies])
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import unicodedata
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -369,6 +370,15 @@ def _held_out(keep: Array, first: int, test: float | None, seed: int, key: str =
     return (keep if len(held) else pool[~drawn]), pool[drawn]
 
 
+def _as_spelled(label: Any, names: list[Any]) -> Any:
+    """Return the only name that looks like the label, such as one with a no-break space, or else the label."""
+    if label in names or not isinstance(label, str):
+        return label
+    plain = unicodedata.normalize("NFKC", label)
+    alike = [name for name in names if isinstance(name, str) and unicodedata.normalize("NFKC", name) == plain]
+    return alike[0] if len(alike) == 1 else label
+
+
 def _encode(labels: Array, wanted: Sequence[Any] | None) -> tuple[tuple[Any, ...], Array]:
     """Class names and (rows,) int64 classes, -1 for the rows of a class that is not wanted."""
     order = np.argsort(labels, kind="stable")
@@ -379,6 +389,7 @@ def _encode(labels: Array, wanted: Sequence[Any] | None) -> tuple[tuple[Any, ...
     inverse[order] = np.cumsum(first) - 1
     if wanted is not None:
         chosen = list(wanted) if isinstance(wanted, (list, tuple)) else [wanted]
+        chosen = [_as_spelled(label, names) for label in chosen]
         for label in chosen:
             if label not in names:
                 guess = nearest(str(label), map(str, names))

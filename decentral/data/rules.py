@@ -17,6 +17,8 @@ class Rules:
     """How this version reads a table. The methods are in the order of their use."""
 
     refuses_names = True
+    checks_last_row = True
+    """Whether a single sum makes the last row a total."""
     finds_agents_beside_y = True
     """Whether the column "agent" of a rank's frame names its agent, although the labels are an array."""
 
@@ -44,7 +46,7 @@ class Rules:
     def clean(self, table: TypedTable, totals_key: str, categorical: Collection[int]) -> None:
         """Prepare the table of one file, given the value of data.totals."""
         text_columns.respell_numbers(table, categorical)
-        totals.leave_out(table, totals_key, categorical)
+        totals.leave_out(table, totals_key, categorical, self.checks_last_row)
 
     def convert(self, table: TypedTable, label: int) -> None:
         """Change the kinds of the columns."""

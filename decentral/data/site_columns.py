@@ -26,8 +26,8 @@ def row_numbers(
     if refused := [column for column, verdict in judged if verdict is not Verdict.FEATURE and column not in left_out]:
         shown = [column.shown for column in refused]
         raise DataError(
-            f"{'; '.join(map(counters.fault, refused))}. To keep the numbers, set {_extended(table, 'numeric', shown)}. "
-            f"Or leave out columns by {_extended(table, 'drop', shown)}"
+            f"{'; '.join(map(counters.fault, refused))}. To leave out columns, set {_extended(table, 'drop', shown)}. "
+            f"To keep the numbers, set {_extended(table, 'numeric', shown)}"
         )
     return [column.name or "" for column in left_out], [*map(counters.note, left_out)]
 
@@ -38,12 +38,12 @@ def refuse_names(own: Mapping[int, Raw], table: Mapping[str, Any], gather: Gathe
     if refusal is None:
         return
     if refusal.column.startswith(UNNAMED):
-        raise DataError(f"{refusal.column}: it {refusal.reason}. List it in data.categorical or in data.drop")
+        raise DataError(f"{refusal.column}: it {refusal.reason}. List it in data.drop or in data.categorical")
     shown = [json.dumps(refusal.column, ensure_ascii=False)]
     numbers = "; if they are numbers, give the column a numeric type" if is_per_rank(table) else ""
     raise DataError(
-        f"column {shown[0]}: it {refusal.reason}{numbers}. To one-hot encode the values, set "
-        f"{_extended(table, 'categorical', shown)}. Or leave out columns by {_extended(table, 'drop', shown)}"
+        f"column {shown[0]}: it {refusal.reason}{numbers}. To leave out columns, set {_extended(table, 'drop', shown)}. "
+        f"To one-hot encode the values, set {_extended(table, 'categorical', shown)}"
     )
 
 

@@ -23,7 +23,7 @@ from decentral.data.typed_columns import TypedSource, arrow_source
 from decentral.data.typed_table import TRUTH, Column, Kind, is_marker, is_number
 from decentral.errors import DataError
 
-READER = "0.18.0"
+READER = "0.19.0"
 """What a checkpoint records if data.reader is not set."""
 LENIENT_READER = "0.16.0"
 """The value of data.reader with which doubts are no reason to refuse a table, or to leave out a part of it."""
@@ -33,6 +33,10 @@ IDENTIFIER = re.compile(
 )
 WINDOWS = {0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(128, 256)}
 """Maps the bytes that "surrogateescape" preserves, because they are not UTF-8, to their Windows-1252 characters."""
+
+
+class Rules018(Rules):
+    checks_last_row = False
 
 
 class Rules017(Rules):
@@ -137,7 +141,7 @@ class Rules02(Rules016):
         _parse_again(table, label, has_types=False)
 
 
-EARLIER = {"0.2.0": Rules02(), LENIENT_READER: Rules016(), "0.17.0": Rules017()}
+EARLIER = {"0.2.0": Rules02(), LENIENT_READER: Rules016(), "0.17.0": Rules017(), "0.18.0": Rules018()}
 
 
 def rules_of(reader: Any) -> Rules:

@@ -69,14 +69,21 @@ def check_totals(setting: Any) -> None:
         )
 
 
-def leave_out(table: TypedTable, setting: str, categorical: Collection[int]) -> None:
+def leave_out(table: TypedTable, setting: str, categorical: Collection[int], checks_last_row: bool = True) -> None:
     """Apply data.totals to a table. `categorical` has the columns of data.categorical. Raises DataError."""
     if setting == "keep":
         return
     source = table.source
     called, categories = _captions(table, categorical)
     samples = np.arange(len(table.lines))
-    while found := _called_totals(table, samples, called, categories) or _uncalled_totals(table, samples):
+
+    def next_totals() -> Totals | None:
+        found = _called_totals(table, samples, called, categories) or _uncalled_totals(table, samples)
+        if found is None and checks_last_row:
+            return _sum_in_last_row(table, samples)
+        return found
+
+    while found := next_totals():
         lines = table.lines[found.rows].tolist()
         first = f"{source.row_word} {lines[0]} {found.evidence}"
         others = f", like {listed(lines[1:], 5)}" if lines[1:] else ""
@@ -160,6 +167,24 @@ def _uncalled_totals(table: TypedTable, samples: Array) -> Totals | None:
             summed = np.delete(samples[: places[-1] + 1], places)
             if len(summed) > 2 * len(places) and _tally(table, samples[places], summed).needs_no_caption():
                 return Totals(samples[places], "holds the sums of the rows above it")
+    return None
+
+
+def _sum_in_last_row(table: TypedTable, samples: Array) -> Totals | None:
+    """Find a last row with a single sum. Few terms, or terms that cancel, may add up to a sample by chance."""
+    if len(samples) <= FEWEST_SUMMED:
+        return None
+    for position, column in table.columns.items():
+        if column.is_categorical:
+            continue
+        numbers = np.nan_to_num(column.numbers()[samples], copy=False)
+        last, terms = numbers[-1], numbers[:-1]
+        largest = np.abs(terms).max()
+        if abs(last) <= largest or np.count_nonzero(terms) < FEWEST_SUMMED:
+            continue
+        has_one_sign = (np.sign(last) * terms >= 0).all()
+        if (has_one_sign or abs(last) > 2 * largest) and _is_sum(last, terms):
+            return Totals(samples[-1:], f"holds the sum of the other rows in column {table.source.name(position)}")
     return None
 
 

@@ -67,7 +67,15 @@ def test_a_row_of_totals_is_no_sample(word, drop):
 
 
 @pytest.mark.parametrize(
-    "last", [f",{SUMS}\n", f"Yhteensä,{SUMS}\n", "Average,{:.2f},{:.2f}\n".format(*X.mean(axis=0)), "Total,2.5,8.5\n"]
+    "last",
+    [
+        f",{SUMS}\n",
+        f"Yhteensä,{SUMS}\n",
+        "Average,{:.2f},{:.2f}\n".format(*X.mean(axis=0)),
+        "Total,2.5,8.5\n",
+        f"Overall,{X[:, 0].mean():.2f},{X[:, 1].sum():.1f}\n",
+        f"a,{X[:, 0].sum():.1f},5.5\n",
+    ],
 )
 def test_a_row_that_only_looks_like_a_total_is_refused(last):
     text = f"shop,x,label\n{ROWS}{last}"
@@ -77,6 +85,24 @@ def test_a_row_that_only_looks_like_a_total_is_refused(last):
     assert len(read(text, totals="keep", drop=["shop"]).y) == 31
     with pytest.raises(DataError, match="data.totals = True: give"):
         read(text, totals=True)
+
+
+@pytest.mark.parametrize("values", [[0] * 26 + [1, 1, 1, 3], [2, -2] * 14 + [2.5, 2.6], [1] * 29 + [28]])
+def test_a_last_sample_that_is_the_largest_is_no_total(values):
+    assert len(read(with_column("amount", values)).y) == 30
+
+
+def test_a_refusal_of_identifiers_advises_to_drop_them_first():
+    for values in ([f"C{row}" for row in range(30)], 1000 + 7 * np.arange(30)):
+        with pytest.raises(DataError) as refusal:
+            read(with_column("customer_id", values))
+        assert str(refusal.value).split(" data.")[1].startswith('drop = ["customer_id"]')
+
+
+def test_classes_are_found_despite_a_no_break_space():
+    labels = ["type\u00a0a", "type\u00a0b", "other"] * 10
+    found = read(with_column("kind", labels), label="kind", classes=["type b", "type a"])
+    assert found.y.tolist() == [1, -1] * 10
 
 
 def test_total_may_be_a_category():
@@ -117,7 +143,7 @@ def test_row_numbers_are_left_out(name, values):
     ],
 )
 def test_possible_row_numbers_are_refused(name, values):
-    with pytest.raises(DataError, match=rf'data.numeric = \["{name}"\].*data.drop'):
+    with pytest.raises(DataError, match=rf'data.drop.*data.numeric = \["{name}"\]'):
         read(with_column(name, values))
     assert read(with_column(name, values), numeric=[name]).X[:, 0].tolist() == list(values)
 
