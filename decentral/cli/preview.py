@@ -112,6 +112,8 @@ def _value_table(record: RunRecord) -> list[str]:
     for key, source in record.sources.items():
         if key in values:
             rows.append((key, value_text(values[key]), ": ".join(filter(None, source))))
+    if record.problem.is_preconditioned:
+        rows.append(("problem.precondition", "true", "the values above need it"))
     key_width = max(len(key) for key, _, _ in rows)
     value_width = min(VALUE_WIDTH, max(len(value) for _, value, _ in rows))
     return [f"{key:<{key_width}}  {value:<{value_width}}  {source}" for key, value, source in rows]

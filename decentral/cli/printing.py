@@ -211,10 +211,13 @@ def header(record: RunRecord, experiment: Experiment | None = None) -> list[str]
         if getattr(estimator, "every", None) == "auto":  # L-SVRG then runs with a probability that nobody has given.
             estimator = estimators.build(record.parameters["estimator"])
         table["estimator"] = _without_defaults(record.parameters["estimator"], estimator)
+    values = [*parameters(table)]
+    if problem.is_preconditioned:  # A step size that is pasted without it is meant for the columns as they are.
+        values.append("with problem.precondition = true")
     lines += [
         f"graph     {graph.name}: {graph.agents} agents, {edges}, spectral gap {graph.gap:.3g}",
         f"executor  {_executor(record)}",
-        f"method    {title(record)}: {', '.join(parameters(table))}",
+        f"method    {title(record)}: {', '.join(values)}",
         *(f"{name:<10}{text}" for name, text in recipe.described(record).items()),
     ]
     if record.target:

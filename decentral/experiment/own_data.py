@@ -22,10 +22,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from decentral import problems
-from decentral.data.dataset import FREE, PENALIZED
+from decentral.data.dataset import FREE, PENALIZED, Dataset
 from decentral.errors import ConfigError, unknown
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT, OBJECTIVE, OBJECTIVES, POOLED, Experiment
 from decentral.problems import AUTO, PRECONDITION
+
+BENCHMARK_L2 = 0.1
 
 
 def pop_objective(content: dict[str, Any]) -> str:
@@ -47,12 +49,13 @@ def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Ex
     e = replace(e, objective=objective)
     problem = dict(e.problem)
     written = given.get("problem", {})
-    if problem["name"] in problems.LINEAR and e.has_own_data:
-        if written.get("l2", AUTO) == AUTO:
+    if problems.is_linear(problem["name"]) and e.has_own_data:
+        has_own_default = problems.load(problem["name"]).l2 != BENCHMARK_L2
+        if written.get("l2") == AUTO or not ("l2" in written or has_own_default):
             problem["l2"] = AUTO
         if problems.can_precondition(problem):
             problem[PRECONDITION] = written.get(PRECONDITION, AUTO)
-        if e.published and problem.get(PRECONDITION) == AUTO:  # It is our addition to the method.
+        elif problem["name"] not in problems.LINEAR:  # Without the key, a stored run is taken for one of 0.18.0.
             problem[PRECONDITION] = False
     if objective == BY_FORMAT:
         problem = without_automatic_scaling(problem)
@@ -61,7 +64,7 @@ def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Ex
 
 def without_automatic_scaling(problem: dict[str, Any]) -> dict[str, Any]:
     """Return a table [problem] as 0.17.0 had it, which never preconditioned `l1` or `box`."""
-    if not problems.can_precondition(problem) or not problems.has_nonsmooth_term(problem):
+    if problem["name"] not in problems.LINEAR or not problems.has_nonsmooth_term(problem):
         return problem
     return {key: value for key, value in problem.items() if key != PRECONDITION or value is True}
 
@@ -76,14 +79,14 @@ def as_benchmark(e: Experiment) -> Experiment:
         if data.get("intercept") == PENALIZED:
             data["intercept"] = True
     problem = e.problem
-    if problem["name"] in problems.LINEAR:
+    if problems.is_linear(problem["name"]):
         problem = problems.resolved(problem)
     return replace(e, objective=BENCHMARK, problem=problem, data=data)
 
 
 def intercept_of(e: Experiment) -> Any:
     """Return the value of data.intercept for the readers. True is a penalized constant."""
-    if e.objective == BENCHMARK or e.problem["name"] not in problems.LINEAR:
+    if e.objective == BENCHMARK or not problems.is_linear(e.problem["name"]):
         return e.data.get("intercept", False)
     intercept = e.data.get("intercept", FREE)
     if intercept is True:
@@ -103,8 +106,25 @@ def has_free_intercept(e: Experiment) -> bool:
     return bool(intercept_of(e) == FREE)
 
 
-def default_l2(problem_name: str, classes: int, total_weight: float) -> float:
+def require_intercept(e: Experiment) -> None:
+    """Raise ConfigError if a linear model with a penalty of its own would silently lack the intercept."""
+    name = e.problem["name"]
+    if not e.has_own_data or "intercept" in e.data or problems.is_linear(name):
+        return
+    if problems.is_linear_class(problems.load(name)):
+        raise ConfigError(
+            f'problem "{name}" replaces more than the loss, so its penalty may apply to an intercept. '
+            "Set data.intercept = true for a constant feature that is penalized like the others, or false for none"
+        )
+
+
+def is_published_matrix(e: Experiment, dataset: Dataset) -> bool:
+    """Whether a published run has data that are no table with named columns. Their condition number may be chosen."""
+    return e.published and not (e.data.get("name") == "file" and dataset.columns)
+
+
+def default_l2(targets: str, classes: int, total_weight: float) -> float:
     """Return the l2 of C = 1 and alpha = 1. For two classes, softmax has the weights ±w/2 in place of w."""
-    if problem_name == "softmax" and classes == 2:
+    if targets == "classes" and classes == 2:
         return 2 / total_weight
     return 1 / total_weight

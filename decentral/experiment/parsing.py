@@ -73,6 +73,8 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
     if is_stored:
         objective_migration.state_objective(table)
     experiment = parse(table, overrides, Path(path).stem, say)
+    if is_stored and problems.PRECONDITION not in table.get("problem", {}):
+        experiment = objective_migration.as_in_0_18(experiment)
     if is_stored:
         return _with_recorded_origins(experiment, table, overrides, Path(path).parent)
     return experiment

@@ -19,6 +19,7 @@ from decentral import algorithms, estimators, problems
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
+from decentral.data.dataset import PENALIZED
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.registry import RECIPES
 from decentral.errors import ConfigError, unknown
@@ -101,6 +102,16 @@ BY_FORMAT: Final = "0.17.0"
 """The objective of a run that this release began on a user's data; see `objective_migration`."""
 LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
 """The declaration of algorithm.label, which no class has as a field."""
+
+
+def once_implied(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return how 0.18.0 wrote the keys of a user's linear loss, if they ask for what it did. None stands for no key."""
+    intercept = settings.get("data.intercept")
+    if settings.get("problem.name") in problems.NAMES or settings.get("problem.precondition") is not False:
+        return {}
+    if intercept not in (False, PENALIZED):
+        return {}
+    return {"problem.precondition": None, "data.intercept": intercept == PENALIZED or None}
 
 
 class TransportTable(Struct, frozen=True):
@@ -437,6 +448,8 @@ class Experiment(Top, frozen=True, dict=True):
         table["device"] = table["device"].partition(":")[0]
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]
+        for key, value in once_implied(self.settings).items():
+            put(table, key, value)
         if self.objective != POOLED:  # These keep the digests of earlier releases.
             put(table, OBJECTIVE, None)
         if self.objective in (problems.AUTO, BY_FORMAT):

@@ -16,16 +16,15 @@ from decentral.linear_model.rows import Rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import preconditioning
 from decentral.problems.linear_models import LeastSquares, Logistic
-from decentral.problems.linear_objective import Block, LinearObjective, Sums
+from decentral.problems.linear_objective import Block, InOriginalCoordinates, Sums
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
-from decentral.state import Array
 
 FAR = 1e9
 """Beside a value that is this many times the usual ones of its column, their squares are lost in rounding."""
 
 
-class Objective(LinearObjective):
+class Objective(InOriginalCoordinates):
     """The objective for `keys` of `configure`, with models in the original coordinates. Its constructor is COLLECTIVE."""
 
     def __init__(self, rows: Rows, keys: dict[str, Any], ranks: Ranks):
@@ -38,21 +37,10 @@ class Objective(LinearObjective):
             y = 2.0 * y - 1
         sums = Sums(problem, Block(rows.X, y, rows.weights), has_intercept, ranks)
         super().__init__(sums, coordinates, float(keys["problem"]["l2"]), has_intercept)
-        self.penalty = np.zeros(coordinates.features)
-        self.penalty[: sums.columns] = self.l2
         self.may_lack_direction = False
         """Whether far values in one row may have made columns look collinear. Only a curved loss would reveal that."""
         if not sums.is_curved and coordinates.directions < coordinates.features:
             self.may_lack_direction = any(ranks.all_gather(_has_far_value(rows.X, coordinates)))
-
-    def new_gradient(self, gradient: Array) -> Array:
-        return _new_gradient(self.coordinates, gradient)
-
-    def from_new(self, step: Array) -> Array:
-        return self.coordinates.to_original(step)
-
-    def coefficients(self, model: Array) -> Array:
-        return model[:, : self.sums.columns]
 
 
 def _has_far_value(X: Any, coordinates: AnyCoordinates) -> bool:
@@ -104,14 +92,3 @@ def _any_experiment(problem: str, regression: bool, intercept: bool) -> Experime
     """Return an experiment with this kind of model on arrays. Coordinates do not depend on its rows."""
     data = {"X": np.zeros((1, 1)), "y": np.zeros(1), "per_rank": True, "regression": regression, "intercept": intercept}
     return configure(data=data, problem=problem, graph="path:2", algorithm="nids")
-
-
-def _new_gradient(coordinates: AnyCoordinates, gradient: Array) -> Array:
-    """Convert a gradient (outputs, features) to the new coordinates. This is the transpose of `to_original`."""
-    if isinstance(coordinates, SparseCoordinates):
-        light = coordinates.factor * gradient[:, coordinates.light]
-        return np.hstack([light, _new_gradient(coordinates.block, gradient[:, coordinates.heavy])])
-    centered: Array = gradient - np.outer(gradient[:, -1], coordinates.center)
-    if coordinates.is_rotated:
-        return centered @ coordinates.basis
-    return centered * coordinates.basis

@@ -174,7 +174,7 @@ def check_sample_weights(e: Experiment) -> None:
     """Raise ConfigError if the data have weights that nothing would apply."""
     if sample_weights.KEY not in e.data:
         return
-    if not problems.can_free_intercept(problems.load(e.problem["name"])):
+    if e.problem["name"] not in problems.LINEAR:
         raise ConfigError(
             f'data.sample_weight works with the built-in linear models and softmax, but the problem is "{e.problem["name"]}": remove it'
         )

@@ -16,8 +16,8 @@ from decentral.errors import Advisory
 from decentral.experiment.assembly import Data
 from decentral.logs import short_number
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems import Problem, can_free_intercept, sparse_models
-from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic
+from decentral.problems import Problem, can_free_intercept
+from decentral.problems.linear_models import LinearModel
 from decentral.problems.softmax import Softmax
 from decentral.state import Array
 
@@ -62,7 +62,7 @@ class Columns:
         return self.variance > CONSTANT * self.mean_square
 
 
-def warnings(data: Data, problem: Problem, ranks: Ranks) -> list[str]:
+def warnings(data: Data, problem: Problem, ranks: Ranks, can_precondition: bool) -> list[str]:
     """Return a warning that names the badly scaled columns and a remedy, or []. COLLECTIVE."""
     if not isinstance(problem, LinearModel | Softmax):
         return []
@@ -83,15 +83,9 @@ def warnings(data: Data, problem: Problem, ranks: Ranks) -> list[str]:
     settings = _settings(dataset, problem, has_offsets=bool(offsets))
     remedy = _remedy(settings, must_center=bool(offsets) and sparse.is_sparse(dataset.X))
     text = f"the features are badly scaled, so training may be slow or end with a poor model: {evidence}. {remedy}"
-    if _can_precondition(problem):
+    if can_precondition:
         text += ". Or set problem.precondition = true, which leaves the objective as it is"
     return [Advisory.of(text, settings)]
-
-
-def _can_precondition(problem: Problem) -> bool:
-    kinds = (Logistic, LeastSquares, Softmax)
-    has_own_prox = problem.nonsmooth_term is not None and problem.nonsmooth_term.prox
-    return type(problem) in (*kinds, *map(sparse_models.KINDS.get, kinds)) and not has_own_prox
 
 
 def _columns(X: Any, ranks: Ranks, is_private: bool) -> Columns:

@@ -98,11 +98,13 @@ def references(e: Experiment) -> dict[str, str]:
     return found
 
 
-def unverifiable_object(e: Experiment) -> str:
-    """Return the name of a class or function in memory that may compute otherwise with the same digest, or ""."""
+def unverifiable_code(e: Experiment) -> str:
+    """Describe a loss, a metric or an object in memory, which may compute otherwise with the same digest, or return ""."""
     for key, reference in references(e).items():
         if objects.is_object(reference) and key not in RESULTS:
-            return objects.shown(reference)
+            return f"the object {objects.shown(reference)}"
+        if key.startswith(("problem.", "record.")) and key != "problem.model":  # The model's weights have a digest.
+            return reference
     return ""
 
 

@@ -9,7 +9,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import problems
-from decentral.experiment import Experiment, memory
+from decentral.experiment import Experiment, memory, own_data
 from decentral.experiment.assembly import Data, build_graph, without_data
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
@@ -66,30 +66,28 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, readin
 def _on_data(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Reading) -> Losses:
     """Return the losses on these data, in the coordinates that problem.precondition chooses. COLLECTIVE."""
     e = objective.with_l2(e, data, ranks)
-    if e.problem["name"] in problems.LINEAR:
+    if problems.is_linear(e.problem["name"]):
         data = replace(data, l2=e.problem["l2"])
+    is_preconditioned = _is_preconditioned(e, data, reading)
+    if problems.preconditioning_of(e.problem) == AUTO:
+        e = objective.with_problem(e, e.problem | {PRECONDITION: is_preconditioned})
+    if is_preconditioned:
+        data = preconditioning.applied(e, data, own, ranks, reading)
+    problem = ranks.together(lambda: data.problem(e, own))
+    if is_preconditioned:
+        return Losses(data, problem, e.problem)
+    warnings = feature_scales.warnings(data, problem, ranks, problems.can_precondition(e.problem))
+    return Losses(data, problem, e.problem, warnings)
+
+
+def _is_preconditioned(e: Experiment, data: Data, reading: Reading) -> bool:
+    """Apply problem.precondition. "auto" is true, unless the user has chosen a step size or a condition number."""
     asked = problems.preconditioning_of(e.problem)
-    if asked == AUTO and reading.is_continued:  # The state is in the coordinates with which the run began.
-        asked = reading.coordinates is not None
-    if asked == AUTO and objective.keeps_coordinates(e) and not objective.given_step(e):
-        asked = False
-    if asked is not True:
-        plain = _with_precondition(e, False)
-        problem = ranks.together(lambda: data.problem(plain, own))
-        warnings = feature_scales.warnings(data, problem, ranks)
-        if asked is False or not (warnings or preconditioning.would_help(e, data, own, ranks)):
-            return Losses(data, problem, plain.problem, warnings)
-        objective.check_given_step(e)
-        del problem
-    e = _with_precondition(e, True)
-    data = preconditioning.applied(e, data, own, ranks, reading)
-    return Losses(data, ranks.together(lambda: data.problem(e, own)), e.problem)
-
-
-def _with_precondition(e: Experiment, value: bool) -> Experiment:
-    if problems.preconditioning_of(e.problem) != AUTO:
-        return e
-    return objective.with_problem(e, e.problem | {PRECONDITION: value})
+    if asked != AUTO:
+        return bool(asked)
+    if reading.is_continued:  # The state is in the coordinates with which the run began.
+        return reading.coordinates is not None
+    return not (objective.keeps_coordinates(e) or own_data.is_published_matrix(e, data.dataset))
 
 
 def of_first_agent(e: Experiment) -> Losses:

@@ -8,12 +8,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import problems
-from decentral.algorithms.choice import Source
 from decentral.data import files, site_paths
 from decentral.data.dataset import FREE, PENALIZED
 from decentral.data.rank_samples import is_per_rank
-from decentral.errors import ConfigError
-from decentral.experiment import Experiment, own_data, written
+from decentral.experiment import Experiment, own_data
 from decentral.experiment.assembly import Data
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT, POOLED, with_essence
 from decentral.experiment.site_files import SiteTable
@@ -54,29 +52,6 @@ def keeps_coordinates(e: Experiment) -> bool:
     return bool(e.schedule.a) or any(step_size != AUTO for step_size in step_sizes)
 
 
-def check_given_step(e: Experiment) -> None:
-    """Refuse a given step size on ill-conditioned columns. Nothing tells in which coordinates it was found."""
-    if key := given_step(e):
-        raise ConfigError(
-            f"{key} is given, and the columns are ill-conditioned, so it matters for which coordinates it is meant. "
-            "Set problem.precondition = true for the value of a run that had it, as an automatic run on these data has. "
-            "Set it to false for the columns as they are"
-        )
-
-
-def given_step(e: Experiment) -> str:
-    """Return the key with which the user has fixed the step size of a new run, or "". A class's default does not count."""
-    if e.objective == BY_FORMAT or e.gone:
-        return ""
-    if e.schedule.a:
-        return "schedule.a"
-    values = written.dotted(e.algorithm)
-    for key in ("step_size", "estimator.step_size"):
-        if values.get(key, AUTO) != AUTO and written.origin_of(e, key).source is not Source.DEFAULT:
-            return f"algorithm.{key}"
-    return ""
-
-
 def with_problem(e: Experiment, table: dict[str, Any]) -> Experiment:
     """Return the experiment with settled values in [problem]."""
     if table == e.problem:
@@ -104,7 +79,7 @@ def _is_libsvm(e: Experiment, graph: Graph, ranks: Ranks) -> bool:
 
 def with_l2(e: Experiment, data: Data, ranks: Ranks) -> Experiment:
     """Replace problem.l2 = "auto". The rows of lost agents count, so a loss does not change the penalty. COLLECTIVE."""
-    if e.problem["name"] not in problems.LINEAR or e.problem["l2"] != AUTO:
+    if not problems.is_linear(e.problem["name"]) or e.problem["l2"] != AUTO:
         return e
     total_weight: float = data.rows
     if data.dataset.weights is not None:
@@ -113,7 +88,7 @@ def with_l2(e: Experiment, data: Data, ranks: Ranks) -> Experiment:
         total_weight = sum(by_agent.values())
         if data.shares is not None:
             total_weight = sum(ranks.gather(lambda: by_agent))
-    l2 = own_data.default_l2(e.problem["name"], len(data.dataset.classes), total_weight)
+    l2 = own_data.default_l2(problems.load(e.problem["name"]).targets, len(data.dataset.classes), total_weight)
     return with_problem(e, e.problem | {"l2": l2})
 
 
@@ -122,7 +97,7 @@ def settled_keys(e: Experiment, setup: Setup) -> dict[str, Any]:
     keys: dict[str, Any] = {"data.weighting": "equal"}
     if weights_of(setup.problem) is not None:
         keys["data.weighting"] = "samples"
-    if setup.data is None or e.problem["name"] not in problems.LINEAR:
+    if setup.data is None or not problems.is_linear(e.problem["name"]):
         return keys
     intercept = setup.data.dataset.parameters.get("intercept", False)
     if intercept is True:

@@ -23,15 +23,11 @@ from decentral.experiment.own_data import has_free_intercept
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import rare_rows
 from decentral.preparation.reading import Reading
-from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates, magnified
+from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates, assumed_curvature, magnified
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates, heaviest
 from decentral.state import Array
 
 log = logs.Logger(__name__)
-MOST_EXAMINED = 256
-"""Up to this many features, "auto" measures the condition number. Of a wider table it looks only at the scales."""
-WELL_CONDITIONED = 30.0
-"""The condition number of the Hessian bound up to which "auto" keeps the original coordinates."""
 GRID = 2.0**-51
 """Multiples of this add up without rounding, and so in any order, while their sum is below 2."""
 
@@ -113,21 +109,6 @@ def coordinates_of(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_t
     return _coordinates(e, rows, ranks, look_twice)
 
 
-def would_help(e: Experiment, data: Data, own: Array, ranks: Ranks) -> bool:
-    """Whether a narrow table is ill-conditioned, as correlated columns and one-hot columns beside an intercept make it. COLLECTIVE."""
-    if sparse.is_sparse(data.dataset.X) or data.dataset.X.shape[1] > MOST_EXAMINED:
-        return False
-    coordinates = _coordinates(e, _rows(e, data, own, ranks), ranks)
-
-    def is_ill_conditioned() -> bool:
-        features = coordinates.features
-        change = coordinates.to_original(np.eye(features))  # Its singular values are 1/√λ of the Hessian bound.
-        lengths = np.linalg.svd(change, compute_uv=False)[: coordinates.directions]
-        return bool(len(lengths) and (lengths[0] / lengths[-1]) ** 2 > WELL_CONDITIONED)
-
-    return bool(ranks.share(is_ill_conditioned))
-
-
 def _rows(e: Experiment, data: Data, own: Array, ranks: Ranks) -> dict[int, Rows]:
     """Return the samples of this rank's agents. The files of sites are treated alike on any number of ranks. COLLECTIVE."""
     fewest_rows = 1
@@ -154,6 +135,8 @@ def announce(e: Experiment, data: Data | None) -> None:
         changes = f"decorrelated, {changes}"
     if isinstance(data.coordinates, SparseCoordinates):
         changes = f"scaled, and the heaviest {len(data.coordinates.heavy)} decorrelated"
+    if e.published:
+        changes += ", which is our addition to the published method"
     log.info(
         f"problem.precondition: the method sees the features {changes}. Gradient norms and distances, also in a target, "
         "are measured in these coordinates. The loss, the gap and the final models do not depend on them"
@@ -232,7 +215,7 @@ def _has_intercept(e: Experiment) -> bool:
 
 
 def _largest_curvature(e: Experiment) -> float:
-    return float(problems.load(e.problem["name"]).largest_curvature)
+    return assumed_curvature(problems.load(e.problem["name"]))
 
 
 def _require_finite(moments: Array) -> None:

@@ -29,7 +29,7 @@ from decentral.estimators import Oracle, site_batches
 from decentral.estimators.sampling import by_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.training import least_batch
-from decentral.experiment import Experiment, epochs, memory, starts
+from decentral.experiment import Experiment, epochs, memory, own_data, starts
 from decentral.experiment.assembly import Data, build_graph
 from decentral.experiment.from_python import as_experiment
 from decentral.experiment.resolved import resolve_run
@@ -269,6 +269,8 @@ def load_problem(
         sizes = hood.sum(sizes)
         if losses is None:
             checks.check_weighting(e, method, problem, sizes)
+            if checkpoint is None:
+                own_data.require_intercept(e)
         everybody = graph.n_agents + len(e.gone)
         estimator = site_batches.for_agents(estimator, graph.ids, everybody, sizes.tolist(), least_batch(problem))
         has_unequal_batches = site_batches.has_site_batches(estimator) and np.ptp(estimator.batch) > 0
@@ -374,7 +376,7 @@ def _with_length(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int)
 def _variant_of_losses(e: Experiment) -> tuple[object, ...]:
     """Return what decides the weights and the coordinates of the losses, besides the samples and [problem]."""
     can_weight = e.weights_by_samples and not checks.why_unweighted(e.method()[0])
-    return can_weight, objective.keeps_coordinates(e), bool(objective.given_step(e)), e.data.get("fewest_rows")
+    return can_weight, objective.keeps_coordinates(e), e.published, e.data.get("fewest_rows")
 
 
 def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:

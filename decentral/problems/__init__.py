@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import inspect
 from collections.abc import Mapping
 from typing import Any, get_type_hints
 
@@ -27,10 +28,10 @@ _REGISTRY = Registry("problem", "problem.name", {
 }, Problem)  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
 LINEAR = ("logistic", "nonconvex-logistic", "least-squares", "softmax")
+LOSS_METHODS = {"loss", "derivative", "curvature", "both", "error_rate", "judge", "outputs", "distill", "constants"}
+"""A subclass of a linear problem that replaces only these still has our penalty."""
 AUTO = "auto"
 PRECONDITION = "precondition"
-PRECONDITIONED = ("logistic", "least-squares", "softmax")
-"""The problems that take this key."""
 SHARED_KEYS = (*nonsmooth.KEYS, PRECONDITION)
 """The keys of [problem] that are no fields of its class."""
 __all__ = ["NAMES", "OwnData", "Problem", "build", "gradient", "keys_of", "load", "resolved", "takes_sparse"]
@@ -55,7 +56,7 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
         values["name"] = "task"
     name = values.pop("name", "logistic")
     kind = load(name)
-    if name in LINEAR and values.get("l2") == AUTO:
+    if is_linear(name) and values.get("l2") == AUTO:
         del values["l2"]
     term = pop_nonsmooth(kind, values)
     preconditions = _pop_precondition(name, term, values)
@@ -88,9 +89,9 @@ def _pop_precondition(name: str, term: nonsmooth.Nonsmooth | None, values: dict[
         return False
     if not isinstance(value, bool):
         raise ConfigError(f'problem.precondition = {value!r}: give true, false or "auto"')
-    if value and name not in PRECONDITIONED:
+    if value and not has_ridge(name):
         raise ConfigError(
-            f'problem.precondition works with the problems {", ".join(PRECONDITIONED)}, but the problem is "{name}": remove it'
+            f'problem.precondition works with linear models that have the l2 penalty, but the problem is "{name}": remove it'
         )
     if value and term is not None and term.prox:
         raise ConfigError(f"problem.precondition scales the weights, which would change {term}: remove one of them")
@@ -99,7 +100,7 @@ def _pop_precondition(name: str, term: nonsmooth.Nonsmooth | None, values: dict[
 
 def can_precondition(table: Mapping[str, Any]) -> bool:
     """Whether a resolved table [problem] allows the change of `coordinates`."""
-    return table["name"] in PRECONDITIONED and "prox" not in table
+    return has_ridge(table["name"]) and "prox" not in table
 
 
 def has_nonsmooth_term(table: Mapping[str, Any]) -> bool:
@@ -109,7 +110,7 @@ def has_nonsmooth_term(table: Mapping[str, Any]) -> bool:
 
 def preconditioning_of(table: Mapping[str, Any]) -> Any:
     """Return whether a resolved table [problem] asks for the change of `coordinates`: True, False or "auto"."""
-    return table["name"] in PRECONDITIONED and table.get(PRECONDITION, False)
+    return has_ridge(table["name"]) and table.get(PRECONDITION, False)
 
 
 def build(table: dict[str, Any], own: OwnData) -> Problem:
@@ -124,7 +125,7 @@ def build(table: dict[str, Any], own: OwnData) -> Problem:
     if own.has_free_intercept:
         if not can_free_intercept(kind):
             raise ConfigError(
-                f'data.intercept = "free" works with the problems {", ".join(LINEAR)}, '
+                f'data.intercept = "free" works with the problems {", ".join(LINEAR)} and subclasses that change only the loss, '
                 f'but the problem is "{table["name"]}": give true or false'
             )
         if term is not None:
@@ -137,9 +138,34 @@ def build(table: dict[str, Any], own: OwnData) -> Problem:
     return problem
 
 
+def is_linear(name: str) -> bool:
+    """Whether this problem is a linear or softmax model with a built-in penalty."""
+    return name in LINEAR or (name not in NAMES and can_free_intercept(load(name)))
+
+
+def has_ridge(name: str) -> bool:
+    """Whether it `is_linear`, and its penalty is (l2/2)‖w‖²."""
+    from decentral.problems.linear_models import NonconvexLogistic
+
+    return is_linear(name) and not issubclass(load(name), NonconvexLogistic)
+
+
+def is_linear_class(kind: Any) -> bool:
+    from decentral.problems.linear_models import LinearModel
+    from decentral.problems.softmax import Softmax
+
+    return issubclass(kind, LinearModel | Softmax)
+
+
+@functools.cache
 def can_free_intercept(kind: Any) -> bool:
-    """Whether this class is a built-in linear model. A subclass may apply its penalty in any of its methods."""
-    return any(kind in pair for pair in _sparse_kinds().items())
+    """Whether this class is a linear model that differs from ours at most in its loss. Other methods may apply a penalty."""
+    if not is_linear_class(kind) or kind.table is not None or hasattr(kind, PRECONDITION):
+        return False
+    ours = next(parent for parent in kind.__mro__ if parent.__module__.startswith("decentral.problems."))
+    methods = {name for name, _ in inspect.getmembers_static(ours, inspect.isroutine) if not name.startswith("__")}
+    kept = methods - LOSS_METHODS
+    return all(inspect.getattr_static(kind, name) is inspect.getattr_static(ours, name) for name in kept)
 
 
 def takes_sparse(kind: Any) -> bool:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral.problems import leader
+from decentral.problems.coordinates import assumed_curvature
 from decentral.problems.linear_objective import LinearObjective
 from decentral.problems.reference import MAX_PRODUCTS, conjugate_gradients
 from decentral.state import Array
@@ -80,6 +81,23 @@ def error_of(objective: LinearObjective, x: Array) -> float:
     """Return the error of the model x (d,), or `ACCURACY` if a bound shows that it is smaller. COLLECTIVE."""
     model = x.astype(np.float64).reshape(-1, objective.coordinates.features)
     return minimize(objective, model, Goal(math.inf, ACCURACY, most_steps=0)).error
+
+
+def distance_from(objective: LinearObjective, x: Array, best: Array) -> float:
+    """Return the error of the model x (d,), given the optimum `best`. COLLECTIVE."""
+    model = best.reshape(-1, objective.coordinates.features)
+    step = x.reshape(model.shape) - model
+    objective.sums.gradient(model)  # `reach` refers to this model.
+    of_scores, _ = objective.sums.reach(step)
+    return objective.sums.ranks.share(lambda: _relative_error(objective, model, step, of_scores))
+
+
+def _relative_error(objective: LinearObjective, model: Array, step: Array, of_scores: float) -> float:
+    if of_scores <= ROUNDING:
+        return 0.0
+    distance = np.linalg.norm(objective.coefficients(step))
+    size = np.linalg.norm(objective.coefficients(model))
+    return float(max(of_scores, distance / max(size, distance, np.finfo(float).tiny)))
 
 
 @dataclass
@@ -196,11 +214,7 @@ class Newton:
         of_scores, of_log_odds = self.reach(step)
         if not of_log_odds <= TRUSTED or not math.isfinite(of_scores):
             return math.inf
-        if of_scores <= ROUNDING:
-            return 0.0
-        distance = np.linalg.norm(self.objective.coefficients(step))
-        size = np.linalg.norm(self.objective.coefficients(model))
-        return float(max(of_scores, distance / max(size, distance, np.finfo(float).tiny)))
+        return _relative_error(self.objective, model, step, of_scores)
 
     def _line_search(self, model: Array, gradient: Array, step: Array) -> tuple[Array, Array] | None:
         """Return a model near the minimum along the step and its gradient, or None if rounding hides the minimum."""
@@ -239,7 +253,7 @@ class Scaling:
         if objective.sums.adds_intercept:
             np.divide(sums[:, :-1], sums[:, -1:], out=center[:, :-1], where=sums[:, -1:] > 0)
         variances = np.maximum(squares - center * sums, 1e-12 * squares)  # The difference has no more digits.
-        assumed = objective.sums.problem.largest_curvature * variances[-1] + objective.penalty
+        assumed = assumed_curvature(objective.sums.problem) * variances[-1] + objective.penalty
         is_used = assumed > 0
         assumed[~is_used] = 1.0
         shares = np.where(is_used, (variances[:-1] + objective.penalty) / assumed, 1.0)

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
+from typing import Any
 
 import numpy as np
 
@@ -121,6 +122,13 @@ class Coordinates:
         weights = models.reshape(-1, len(self.center)).astype(np.float64)
         weights[:, -1] += weights @ self.center
         return _times(weights, self.inverse.T).reshape(models.shape)
+
+
+def assumed_curvature(loss: Any) -> float:
+    """Return c for a linear problem or its class. A loss without a bound on its curvature gets 1."""
+    if loss.largest_curvature > 0:
+        return float(loss.largest_curvature)
+    return 1.0
 
 
 def _times(rows: Array, matrix: Array) -> Array:

@@ -14,9 +14,9 @@ import numpy as np
 from decentral.kernels.csr import is_sparse
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import leader
-from decentral.problems.coordinates import LEAST_BLOCK
+from decentral.problems.coordinates import FLAT, LEAST_BLOCK, Coordinates, assumed_curvature
 from decentral.problems.expansion import Expansion
-from decentral.problems.sparse_coordinates import AnyCoordinates
+from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -89,10 +89,21 @@ class Sums:
         """
         total = np.zeros((2, len(model) + 1, model.shape[1]))
         for block, expansion in zip(self.blocks, self._expansions, strict=True):
-            curvatures = block.weighted(np.column_stack([expansion.curvatures(), np.ones(len(block.y))]))
-            self._add(total[0], curvatures, block.X)
-            self._add(total[1], curvatures, block.X.power(2) if is_sparse(block.X) else np.square(block.X))
+            self._add_moments(total, np.column_stack([expansion.curvatures(), np.ones(len(block.y))]), block)
         return self._mean(total)
+
+    def column_moments(self) -> Array:
+        """Return the means of the columns and of their squares, shape (2, columns). They need no model."""
+        total = np.zeros((2, 1, self.columns))
+        for block in self.blocks:
+            self._add_moments(total, np.ones((len(block.y), 1)), block)
+        return self._mean(total)[:, 0]
+
+    def _add_moments(self, total: Array, factors: Array, block: Block) -> None:
+        weighted = block.weighted(factors)
+        X = block.X.astype(np.float64, copy=False)
+        self._add(total[0], weighted, X)
+        self._add(total[1], weighted, X.power(2) if is_sparse(X) else np.square(X))
 
     def reach(self, step: Array) -> Array:
         """Return the largest relative change of a score by a step, and the largest change of unsaturated log-odds."""
@@ -176,13 +187,60 @@ class LinearObjective:
         return self.coordinates.to_original(model)[:, : self.coordinates.features - self.has_free_intercept]
 
 
+class InOriginalCoordinates(LinearObjective):
+    """The objective for samples and models as the user has them. The `coordinates` only precondition Newton's steps."""
+
+    def __init__(self, sums: Sums, coordinates: AnyCoordinates, l2: float, has_free_intercept: bool):
+        super().__init__(sums, coordinates, l2, has_free_intercept)
+        self.penalty = _penalty(coordinates.features, l2, has_free_intercept)
+
+    def new_gradient(self, gradient: Array) -> Array:
+        return _new_gradient(self.coordinates, gradient)
+
+    def from_new(self, step: Array) -> Array:
+        return self.coordinates.to_original(step)
+
+    def coefficients(self, model: Array) -> Array:
+        return model[:, : self.coordinates.features - self.has_free_intercept]
+
+
+def _penalty(features: int, l2: float, has_free_intercept: bool) -> Array:
+    penalty = np.zeros(features)
+    penalty[: features - has_free_intercept] = l2
+    return penalty
+
+
+def _new_gradient(coordinates: AnyCoordinates, gradient: Array) -> Array:
+    """Convert a gradient (outputs, features) to the new coordinates. This is the transpose of `to_original`."""
+    if isinstance(coordinates, SparseCoordinates):
+        light = coordinates.factor * gradient[:, coordinates.light]
+        return np.hstack([light, _new_gradient(coordinates.block, gradient[:, coordinates.heavy])])
+    centered: Array = gradient - np.outer(gradient[:, -1], coordinates.center)
+    if coordinates.is_rotated:
+        return centered @ coordinates.basis
+    return centered * coordinates.basis
+
+
 def of_problem(
-    problem: Any, coordinates: AnyCoordinates, l2: float, has_free_intercept: bool, hood: Neighborhood
+    problem: Any, coordinates: AnyCoordinates | None, l2: float, has_free_intercept: bool, hood: Neighborhood
 ) -> LinearObjective:
-    """Return the objective of a preconditioned run, whose problem is on the host. COLLECTIVE."""
+    """Return the objective of a run whose problem is on the host, with the `coordinates` of the run. COLLECTIVE."""
     weights = problem.sample_weights
     if getattr(problem, "mean_size", None) is None:  # All agents count alike.
         shares = np.repeat(1.0 / problem.sizes, problem.sizes)
         weights = shares if weights is None else shares * weights
     sums = Sums(problem, Block(problem.X, problem.y, weights), adds_intercept=False, ranks=leader.ranks_of(hood))
-    return LinearObjective(sums, coordinates, l2, has_free_intercept)
+    if coordinates is not None:
+        return LinearObjective(sums, coordinates, l2, has_free_intercept)
+    return InOriginalCoordinates(sums, _standardizing(sums, l2, has_free_intercept), l2, has_free_intercept)
+
+
+def _standardizing(sums: Sums, l2: float, has_free_intercept: bool) -> Coordinates:
+    """Return coordinates that center and scale. A run that is not preconditioned must send no second moments. COLLECTIVE."""
+    mean, mean_square = sums.column_moments()
+    center = np.zeros(sums.columns)
+    if has_free_intercept:
+        center[:-1] = mean[:-1]
+    variance = np.maximum(mean_square - center**2, FLAT * mean_square)  # The difference has no more digits.
+    hessian = assumed_curvature(sums.problem) * variance
+    return Coordinates.of(center, hessian, _penalty(sums.columns, l2, has_free_intercept))

@@ -39,7 +39,9 @@ class Cause(StrEnum):
     """The mean model has learned, but the agents' own models are far worse."""
     OVERFITTING = "overfitting"
     INACCURATE = "inaccurate"
-    """The target was met, but the run ended before the coefficients of a wide table were accurate."""
+    """The target was met, but the run ended before the coefficients were accurate."""
+    NO_OPTIMUM = "no_optimum"
+    """The target was met, but without a penalty the coefficients grow forever."""
     LOOSE_TARGET = "loose_target"
     """The target was met with little or no training."""
 
@@ -80,6 +82,10 @@ class ProblemFacts(JsonObject):
     description: str = ""
     settled: dict[str, Any] = optional({})  # the values of the keys whose defaults depend on the data, by dotted key
     target_shape: Sequence[int] = optional(())  # of one sample's target, unless that is a scalar
+
+    @property
+    def is_preconditioned(self) -> bool:
+        return bool(self.settled.get("problem.precondition"))
 
 
 class Holding(JsonObject):
@@ -332,6 +338,8 @@ class RunRecord(JsonObject):
         """The reason why the final models may be inaccurate, or an empty string. It completes the sentence "The run ..."."""
         if self.status == "diverged" and not self.has_models:
             return "has diverged, so its final model is not a fit of the data"
+        if self.cause == Cause.NO_OPTIMUM:
+            return "has no optimum, so its coefficients depend on its target"
         if self.cause == Cause.INACCURATE:
             return f"ended in round {self.rounds_run}, before its coefficients were accurate"
         if self.target and self.status != "target":

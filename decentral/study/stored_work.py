@@ -12,7 +12,7 @@ from pathlib import Path
 from decentral import logs
 from decentral._version import __version__
 from decentral.experiment import Experiment
-from decentral.experiment.objective_migration import as_in_0_16, as_in_0_17, objective_in
+from decentral.experiment.objective_migration import as_in_0_16, as_in_0_17, as_in_0_18, objective_in
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT
 from decentral.runner.resuming.replacement import folder_to_resume
 from decentral.runner.resuming.resume import OUTDATED, doubt_about, free_place, move_to_outdated
@@ -29,6 +29,8 @@ def with_stored_defaults(runs: Sequence[Experiment], folder: Path) -> list[Exper
     stored = {objective_in(folder_to_resume(path.parent)) for path in folder.glob("*/run.json")}
     if stored == {BENCHMARK}:
         return [as_in_0_16(e) for e in runs]
+    if any(read_run_record(path.parent).version == "0.18.0" for path in folder.glob("*/run.json")):
+        runs = [as_in_0_18(e) for e in runs]
     if BY_FORMAT not in stored:
         return list(runs)
     if stored <= {BENCHMARK, BY_FORMAT}:

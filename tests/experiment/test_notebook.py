@@ -100,7 +100,7 @@ def test_the_same_values_are_the_same_run(data: tuple[Any, Any], tmp_path: Path)
 def test_arrays_may_say_whose_rows_they_are(data: tuple[Any, Any]) -> None:
     X, y = data
     agent = np.arange(60) % 3
-    mine = decentral.setup(decentral.configure(algorithm="nids", graph="ring:3", data=(X, y, agent)))
+    mine = decentral.setup(decentral.configure(algorithm="nids", graph="ring:3", data=(X, y, agent), step_size=0.1))
     np.testing.assert_array_equal(mine.problem.X[:20, :-1], X[agent == 0])
     dealt = decentral.setup(
         decentral.configure(algorithm="nids", graph="ring:3", data={"X": X, "y": y, "split": "sorted"})

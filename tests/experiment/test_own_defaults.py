@@ -1,6 +1,7 @@
 """A run on a user's own data that names nothing else gives scikit-learn's model of the pooled rows."""
 
 import json
+import re
 from pathlib import Path
 
 import numpy as np
@@ -92,9 +93,9 @@ def test_the_data_decide_the_objective_unless_the_key_does():
     for agent in range(3):
         dump_svmlight_file(X[agent::3], SIGNS[agent::3], f"rows{agent}", zero_based=False)
     of_papers = "l2 = 0.1, no intercept, agents weighted equally"
-    pooled = "l2 = 0.0111111, free intercept, agents weighted by samples"
+    pooled = "free intercept, agents weighted by samples"
     for data in ({"path": "rows"}, {"path": "rows{agent}"}, {"X": X, "y": SIGNS}):
-        assert objective_of(data=data).endswith(pooled)
+        assert objective_of(data=data).endswith(f"l2 = 0.0111111, preconditioned (our addition), {pooled}")
         assert objective_of(data=data | {"intercept": True}, published=True).endswith(pooled)
         assert objective_of(data=data | {"objective": "benchmark"}).endswith(of_papers)
     assert "penalized intercept" in objective_of(data={"path": "rows", "intercept": True, "objective": "benchmark"})
@@ -141,7 +142,10 @@ def test_show_and_a_run_state_the_objective(command):
     np.savez("rows.npz", X=X, y=SIGNS)
     Path("job.toml").write_text('graph = "ring:3"\nalgorithm = "nids"\nrounds = 2\ndata.path = "rows.npz"')
     for name in ("show", "run"):
-        assert "l2 = 0.0111111, free intercept, agents weighted by samples" in command(name, "job.toml").out
+        assert (
+            "l2 = 0.0111111, preconditioned (our addition), free intercept, agents weighted by samples"
+            in command(name, "job.toml").out
+        )
 
 
 def test_diabetes_has_an_intercept():
@@ -153,34 +157,43 @@ def test_diabetes_has_an_intercept():
 @pytest.mark.parametrize(
     ("factors", "keys", "is_preconditioned"),
     [
-        ([1, 1, 1], {}, False),
-        ([1, 1, 4], {}, False),
-        ([1, 1, 9], {}, True),
+        ([1, 1, 1], {}, True),
+        ([1, 1, 1], {"l1": 0.1}, True),
         ([1e3, 1e3, 1e3], {"intercept": False}, True),
-        ([1, 1, 4], {"step_size": 1e-7}, False),
-        ([1, 1, 1e3], {"step_size": 1e-7, "precondition": False}, False),
-        ([1, 1, 1e3], {"step_size": 1e-7, "published": True}, False),
         ([1, 1, 1e3], {"algorithm.factors": {"step_size": 0.5}}, True),
         ([1, 1, 1e3], {"precondition": False}, False),
+        ([1, 1, 1e3], {"step_size": 1e-7}, False),
+        ([1, 1, 1e3], {"step_size": 1e-7, "precondition": True}, True),
         ([1, 1, 1e3], {"published": True}, False),
         ([1, 1, 1e3], {"published": True, "precondition": True}, True),
-        ([1, 1, 1e3], {"l1": 0.1}, True),
-        ([1, 1, 1], {"l1": 0.1}, False),
     ],
 )
-def test_ill_conditioned_columns_are_preconditioned_unless_that_is_ruled_out(factors, keys, is_preconditioned):
+def test_own_data_are_preconditioned_unless_that_is_ruled_out(factors, keys, is_preconditioned):
     assert ("preconditioned" in objective_of(data=(X * factors, SIGNS), **keys)) == is_preconditioned
 
 
-@pytest.mark.parametrize("factors", [[1, 1, 9], [1, 1, 1e3]])
 @pytest.mark.usefixtures("no_search")
-def test_a_given_step_size_on_such_columns_must_name_its_coordinates(factors):
-    keys = {"data": (X * factors, SIGNS), "graph": "ring:3", "algorithm": "nids", "rounds": 20}
-    first = decentral.run(keys)
-    keys["step_size"] = first.record["parameters"]["step_size"]
-    with pytest.raises(ConfigError, match="algorithm.step_size is given.* problem.precondition = true"):
-        decentral.run(keys)
-    np.testing.assert_array_equal(decentral.run(keys | {"precondition": True}).x, first.x)
+def test_a_published_run_preconditions_only_named_columns():
+    frame = pd.DataFrame(X, columns=["a", "b", "c"])
+    dump_svmlight_file(X, SIGNS, "rows", zero_based=False)
+    for data in ({"path": "rows"}, {"name": lambda: (X, SIGNS)}, {"X": pd.DataFrame(X), "y": SIGNS}):
+        assert "preconditioned" not in objective_of(data=data, published=True)
+        assert "preconditioned" in objective_of(data=data)
+    for kind in ("frame", "file", "sites"):
+        data = as_source(kind, frame, SIGNS, np.arange(90) % 3)
+        assert "preconditioned (our addition)" in objective_of(data=data, published=True)
+    assert "preconditioned" not in objective_of(data=data, published=True, step_size=0.1)
+
+
+@pytest.mark.usefixtures("no_search")
+def test_automatic_values_are_printed_with_their_coordinates(command):
+    np.savez("rows.npz", X=X * [1, 1, 1e3], y=SIGNS)
+    Path("job.toml").write_text('graph = "ring:3"\nalgorithm = "nids"\nrounds = 20\ndata.path = "rows.npz"')
+    assert re.search(r"problem.precondition +true", command("show", "job.toml").out)
+    assert re.search(r"step_size .*, with problem.precondition = true", command("run", "job.toml").out)
+    first = decentral.run("job.toml")
+    pasted = [f"algorithm.step_size={first.record['parameters']['step_size']}", "problem.precondition=true"]
+    np.testing.assert_array_equal(decentral.run(decentral.load("job.toml", pasted)).x, first.x)
 
 
 def test_tuning_stays_in_the_coordinates_of_the_untuned_run():

@@ -161,7 +161,11 @@ def test_a_subclass_keeps_its_positional_arguments():
 
 
 def test_refusals(tmp_path):
+    class Penalized(Own):
+        def regularizer(self, x):
+            return x
+
     with pytest.raises(ConfigError, match="works with the problems logistic, .* give true or false"):
-        fit(tmp_path, f"{__file__}:Own", labels=SCORE)
+        fit(tmp_path, Penalized, labels=SCORE)
     with pytest.raises(DataError, match='give true, false, "free" or "penalized"'):
         fit(tmp_path, "logistic", intercept="fre")

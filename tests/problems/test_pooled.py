@@ -83,7 +83,7 @@ def test_fedavg_searches_its_step_size_with_weights(tmp_path):
 @pytest.mark.core
 def test_the_metrics_and_constants_follow(tmp_path):
     names = ["loss", "gap", "grad_norm_sq", "distance_sq", "gap_worst"]
-    experiment = configured(tmp_path, "lt-admm-cc", rounds=3, record={"metrics": names})
+    experiment = configured(tmp_path, "lt-admm-cc", rounds=3, record={"metrics": names}, precondition=False)
     outcome = decentral.run(experiment)
     mean = outcome.x.mean(axis=0)
     right = {

@@ -226,7 +226,7 @@ def test_the_moments_of_many_blocks_take_a_few_matrices_of_memory(tmp_path):
     ("problem", "message"),
     [
         ({"prox": "terms.py:project"}, "would change problem.prox"),
-        ({"name": "nonconvex-logistic"}, "works with the problems logistic"),
+        ({"name": "nonconvex-logistic"}, "works with linear models that have the l2 penalty"),
         ({"precondition": "yes"}, 'give true, false or "auto"'),
     ],
 )

@@ -23,6 +23,8 @@ def data(): return np.load("X.npy"), np.arange(40) % 2
 def level(x):
     import levels
     return levels.VALUE
+def corner(x): return float(np.load("X.npy")[0, 0])
+def shift(v, step): return 0 * v + np.load("X.npy")[0, 0]
 def net(features, classes):
     import torch
     layer = torch.nn.Linear(features, classes)
@@ -81,6 +83,17 @@ def test_other_data_or_weights_give_a_new_run_and_keep_the_old(keys):
     assert not np.array_equal(run(**keys).x, first.x)
     (kept,) = first.folder.parent.glob(".outdated/*/1/final.npz")
     np.testing.assert_array_equal(np.load(kept)["x"], first.x)
+
+
+@pytest.mark.parametrize(
+    "keys", [{"record": {"metrics": ["mine.py:corner"]}}, {"problem": {"name": "logistic", "prox": "mine.py:shift"}}]
+)
+def test_a_file_that_a_metric_or_the_problem_reads_is_read_again(keys):
+    first = run(data="synthetic", **keys)
+    write_data(1)
+    assert run(data="synthetic", resume=True, **keys).again
+    second = run(data="synthetic", **keys)
+    assert second.row.get("corner", second.x[0, 0]) == np.load("X.npy")[0, 0] != first.row.get("corner", first.x[0, 0])
 
 
 def test_checkpoints_of_other_data_are_not_resumed():

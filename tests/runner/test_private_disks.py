@@ -160,7 +160,7 @@ def test_every_site_exports_the_same_weights_and_buffers(disks):
 OWN_DATA = JOB.replace(
     "x = agent +", 'assert agent // 2 == int(open("site").read())\n    x = agent + float(open("shift").read()) +'
 )
-LOADS = "import decentral, job; decentral.run('job.toml').load_into(job.task().model)"
+LOADS = "import decentral, job; decentral.run('job.toml', resume=True).load_into(job.task().model)"
 
 
 def site_folders(names, job=OWN_DATA, config=TASK):

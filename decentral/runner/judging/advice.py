@@ -82,6 +82,8 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
             return _setting(f"{what}. To let it decide when to stop, use", {"rounds": "auto"})
         case Cause.INACCURATE:
             return _setting(f"{what}: {_against_inaccuracy(record)}, or raise problem.l2", {})
+        case Cause.NO_OPTIMUM:
+            return _setting(f"{what}. For a model with a penalty, use", {"problem.l2": "auto"})
         case Cause.SOLVED:
             return _setting(f"{what}. Change the model or the data, or use", _met_levels(e, outcome.row, 1.001))
         case Cause.ROUNDING if record.dtype != "float64":
@@ -99,6 +101,8 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
 
 
 def _against_inaccuracy(record: RunRecord) -> str:
+    if record.exact is False:
+        return "choose an exact method and estimator"
     if record.attempts[-1].reason == Reason.FINISHED:
         return "allow more rounds"
     if record.dtype != "float64":

@@ -1,8 +1,8 @@
-"""If the features outnumber the samples, a small gradient does not prove the coefficients right.
+"""A small gradient does not prove the coefficients right: it depends on their units, and the loss may be nearly flat.
 
-Only the penalty then determines the weights w along most directions. A run with the pooled objective therefore goes on
-beyond its target, until they pass the test of the estimators. Any other run warns unless ‖w − w*‖ ≤ ‖∇F(w)‖ / l2 is small,
-where the gradient is that in the user's coordinates, and not the preconditioned one of the target.
+A linear run with the pooled objective therefore goes on beyond its target, until they pass the test of the estimators.
+Any other run on a wide table warns unless ‖w − w*‖ ≤ ‖∇F(w)‖ / l2 is small, where the gradient is that in the user's
+coordinates, and not the preconditioned one of the target.
 """
 
 from __future__ import annotations
@@ -12,14 +12,16 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.floors import floor_reason
+from decentral import logs, problems
 from decentral.errors import Notice, Topic
-from decentral.experiment.own_data import has_free_intercept
+from decentral.experiment.own_data import has_free_intercept, is_published_matrix
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.names import ERRORS
 from decentral.problems import accuracy, linear_objective
+from decentral.problems.linear_objective import LinearObjective
 from decentral.problems.pooled import objective
+from decentral.problems.reference import optimum
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 
@@ -27,6 +29,8 @@ ACCURATE = 1e-3
 """The relative error of the coefficients that the bound must exclude."""
 SPACING = 0.2
 """Beyond the target, the tests are this share of the rounds apart. Each solves a Newton system."""
+SETTLED = accuracy.Goal(tolerance=1e-7, accuracy=1e-5, most_steps=100)
+"""Newton's method reaches this if there is an optimum. Rounding could make a runaway model pass a looser test."""
 
 
 @dataclass
@@ -67,22 +71,43 @@ def is_in_doubt(experiment: Experiment, setup: Setup) -> bool:
 
 
 def goes_on(experiment: Experiment, setup: Setup) -> bool:
-    """Whether the run needs accurate coefficients to end. Its target must ask for the optimum, and its method find it."""
-    if not (experiment.has_own_data and experiment.target.keys() & set(ERRORS) and is_in_doubt(experiment, setup)):
+    """Whether the run needs accurate coefficients to end. Its target must ask for the optimum, and that must be known."""
+    if setup.data is None or not experiment.has_own_data or not experiment.target.keys() & set(ERRORS):
         return False
-    estimator = setup.oracle.estimator
-    has_sampled_snapshots = bool(getattr(estimator, "snapshot_samples", None))
-    return floor_reason(setup.method, estimator, setup.graph.n_agents, has_sampled_snapshots) is None
+    if setup.coordinates is None and is_published_matrix(experiment, setup.data.dataset):
+        return False
+    problem: Any = setup.problem
+    if not problem.convex or not problems.has_ridge(experiment.problem["name"]):
+        return False
+    return problem.nonsmooth_term is None or problem.largest_curvature > 0  # The proximal solver needs that bound.
+
+
+def _objective_and_mean(experiment: Experiment, setup: Setup, x: Array) -> tuple[LinearObjective, Array]:
+    assert setup.data is not None and setup.data.l2 is not None
+    hood = setup.hood
+    has_intercept = has_free_intercept(experiment)
+    pooled = linear_objective.of_problem(setup.problem, setup.coordinates, setup.data.l2, has_intercept, hood)
+    return pooled, hood.sum(x.sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
+
+
+def lacks_optimum(experiment: Experiment, setup: Setup, x: Array) -> bool:
+    """Whether Newton's method finds none without a penalty, as on separable classes. The run would never end. COLLECTIVE."""
+    assert setup.data is not None
+    if setup.data.l2 or setup.problem.nonsmooth_term is not None or setup.problem.targets == "numbers":
+        return False
+    pooled, mean = _objective_and_mean(experiment, setup, x)
+    found = accuracy.minimize(pooled, mean.reshape(-1, pooled.coordinates.features), SETTLED)
+    return not found.error <= SETTLED.accuracy
 
 
 def is_accurate(experiment: Experiment, setup: Setup, x: Array) -> bool:
     """Test the mean of the models x (n, d) as an estimator does. COLLECTIVE."""
-    assert setup.coordinates is not None and setup.data is not None and setup.data.l2
-    hood = setup.hood
-    mean = hood.sum(x.sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
-    has_intercept = has_free_intercept(experiment)
-    pooled = linear_objective.of_problem(setup.problem, setup.coordinates, setup.data.l2, has_intercept, hood)
-    return accuracy.error_of(pooled, mean) <= accuracy.ACCURACY
+    pooled, mean = _objective_and_mean(experiment, setup, x)
+    if setup.problem.nonsmooth_term is None:
+        return accuracy.error_of(pooled, mean) <= accuracy.ACCURACY
+    with logs.listening(mute=True):  # The solver's warning is about the metric "gap".
+        best, _ = optimum(setup.problem, setup.hood, start=mean)  # A Newton step would ignore the term.
+    return accuracy.distance_from(pooled, mean, best) <= accuracy.ACCURACY
 
 
 def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:

@@ -121,7 +121,8 @@ def cause_of_ending(result: Result) -> Finding:
         Cause.SLOW: "converged too slowly",
         Cause.ROUNDING: f"came as near to the optimum as {result.record.dtype} allows",
         Cause.SOLVED: "solved its problem, but the optimum does not meet the target",
-        Cause.INACCURATE: "met its target, but with more columns than rows, its coefficients are not yet accurate",
+        Cause.INACCURATE: "met its target, but its coefficients are not yet accurate",
+        Cause.NO_OPTIMUM: "met its target, but its loss has no minimum, as on separable classes",
         Cause.ROUND_LIMIT: "used up max_rounds before it reached the target",
     }
     return Finding(cause, texts[cause])

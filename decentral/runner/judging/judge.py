@@ -102,15 +102,17 @@ class Judge:
         """End the attempt at a row that meets the target, unless its coefficients must become more accurate."""
         ledger = self.ledger
         k = int(row["round"])
-        if self._needs_accuracy:
-            models = ledger.metrics.models_of(index)
-            ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.experiment, self.setup, models)
-        if ledger.has_accurate_coefficients or not self._needs_accuracy:
+        if not self._needs_accuracy:
+            return Ending(Reason.TARGET_REACHED, k)
+        models = ledger.metrics.models_of(index)
+        ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.experiment, self.setup, models)
+        if ledger.has_accurate_coefficients:
             return Ending(Reason.TARGET_REACHED, k)
         if ledger.overtime is None:
-            log.info(
-                f"round {k} meets the target. The run goes on until the coefficients of the wide table are accurate"
-            )
+            if coefficient_error.lacks_optimum(self.experiment, self.setup, models):
+                why = f"round {k} meets the target, but the coefficients would keep growing"
+                return Ending(Reason.OUT_OF_REACH, k, why, Cause.NO_OPTIMUM)
+            log.info(f"round {k} meets the target. The run goes on until its coefficients are accurate")
             ledger.overtime = coefficient_error.Overtime(dict(self.experiment.target), k)
             self.checks.end()
         ledger.overtime.note_miss(k)
@@ -232,7 +234,8 @@ class Judge:
                 ending = task_faults.with_true_cause(ending, self.setup)
         if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
             return ending
-        if (ending.reason is Reason.TARGET_REACHED or ledger.overtime) and ledger.row_rounds.thins_out:
+        has_met_target = ending.reason is Reason.TARGET_REACHED or ledger.overtime or ending.cause is Cause.NO_OPTIMUM
+        if has_met_target and ledger.row_rounds.thins_out:
             ledger.record.last_miss = self.checks.approach.last_miss
         entry = ledger.attempts[-1]
         if ending.reason in STALLS and self.course.errors:

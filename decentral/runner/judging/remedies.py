@@ -62,13 +62,10 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
     Within a set, the changes that alter the experiment most come first.
     """
     likely, unlikely = _suspects(e, record)
-    pinned = []
-    if preconditioning_of(e.problem) == AUTO and record.problem.settled.get(PRECONDITION_KEY):
-        pinned = [Change(PRECONDITION_KEY, True)]  # A given step size would switch it off.
     additions = [
         [],
         _if_warned(SCALED_DATA, record),
-        *([*pinned, step] for step in _other_step_sizes(e, record)),
+        *([*_same_coordinates(e, record), step] for step in _other_step_sizes(e, record)),
         unlikely,
     ]
     found = [[change] for change in _less_mixing(e, record)]
@@ -80,6 +77,13 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
         if remedy and remedy not in found:
             found.append(remedy)
     return found
+
+
+def _same_coordinates(e: Experiment, record: RunRecord) -> list[Change]:
+    """Return what must go with a step size that is derived from the run's. Alone, it would switch preconditioning off."""
+    if preconditioning_of(e.problem) == AUTO and record.problem.is_preconditioned:
+        return [Change(PRECONDITION_KEY, True)]
+    return []
 
 
 def _unscaled(e: Experiment) -> list[Change]:
@@ -155,7 +159,10 @@ def against_drift(e: Experiment, record: RunRecord) -> list[Change]:
     stretched = {key: _stretched(length, factor) for key, length in durations.items() if length}
     if e.schedule.milestones:
         stretched["schedule.milestones"] = [_stretched(k, factor) for k in e.schedule.milestones]
-    return [change, *(Change(key, value) for key, value in stretched.items())]
+    changes = [change, *(Change(key, value) for key, value in stretched.items())]
+    if change.key.endswith(STEP):
+        changes += _same_coordinates(e, record)
+    return changes
 
 
 def _stretched(length: Any, factor: float) -> Any:

@@ -13,9 +13,9 @@ from pathlib import Path
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, objective_migration
+from decentral.experiment.schema import BENCHMARK
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
-from decentral.problems import AUTO
 from decentral.runner.resuming.changed_inputs import StoredRun
 from decentral.runner.resuming.replacement import folder_to_resume
 from decentral.storage.checkpoint import Checkpoint, checkpoints
@@ -26,16 +26,17 @@ log = logs.Logger(__name__)
 
 def to_resume(e: Experiment, ranks: Ranks, accept_changes: bool = False) -> Experiment:
     """Return `e`, or `e` with the objective of an earlier release if only that has stored work to continue. COLLECTIVE."""
-    if e.objective != AUTO:
+    if e.objective == BENCHMARK:
         return e
     stored = ranks.share(lambda: _stored_objectives(e))
-    for earlier in (objective_migration.as_in_0_17(e), objective_migration.as_in_0_16(e)):
-        if earlier.objective not in stored:  # This spares most runs a second digest of their files.
+    for migrate in (objective_migration.as_in_0_18, objective_migration.as_in_0_17, objective_migration.as_in_0_16):
+        earlier = migrate(e)
+        if earlier is e or earlier.objective not in stored:  # This spares most runs a second digest of their files.
             continue
         earlier = sites.agreed(earlier, ranks)
         if ranks.share(partial(_is_only_one_with_work, earlier, e, accept_changes)):
             if ranks.rank == 0:
-                log.info("the stored run keeps the objective with which it began. Without --resume, a new run starts")
+                log.info("the stored run keeps the defaults with which it began. Without --resume, a new run starts")
             return earlier
     return e
 

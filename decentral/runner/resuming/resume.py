@@ -131,10 +131,8 @@ def doubt_about(e: Experiment, record: RunRecord) -> str:
     """Return why stored work is not known to be what `e` computes now, or "". Only --resume keeps such work."""
     if other := record.other_version:
         return f"the stored run was computed by {other}"
-    if record.status in DONE and (name := inputs.unverifiable_object(e)):
-        return f"what the object {name} reads may have changed since the stored run"
-    if record.status in DONE and e.kind.is_task and not record.inputs.has_all_samples:
-        return "the samples of the task cannot be compared with those of the stored run"
+    if record.status in DONE and (name := inputs.unverifiable_code(e)):
+        return f"what {name} reads may have changed since the stored run"
     return ""
 
 
