@@ -436,7 +436,20 @@ CLONES static int64_t NAME(at_least)(const REAL *v, int64_t n, BITS t) { return 
 /* A t with lo <= t < hi such that the k largest are those above t and the first *ties of magnitude t, or all of these.
  * At least k magnitudes are at least lo, and fewer than k are hi or more. */
 CLONES static BITS NAME(bisect)(const REAL *v, int64_t n, int64_t k, BITS lo, BITS hi, int64_t above, int64_t *ties) {
-    while (hi - lo > 1) {
+    for (int step = 0; hi - lo > 1; step++) {
+        if (step % 4 == 0 && n <= SHORT) { /* Shrink the bracket to its magnitudes, or ties take a step for each bit. */
+            BITS smallest = hi - 1, largest = lo;
+            for (int64_t e = 0; e < n; e++) {
+                const BITS a = NAME(magnitude)(v + e);
+                const BITS if_above = a >= lo ? a : TOP;
+                const BITS if_below = a < hi ? a : 0;
+                smallest = if_above < smallest ? if_above : smallest;
+                largest = if_below > largest ? if_below : largest;
+            }
+            lo = smallest;
+            hi = largest + 1;
+            if (hi - lo <= 1) break;
+        }
         const BITS middle = lo + (hi - lo) / 2;
         const int64_t c = NAME(count)(v, n, middle);
         if (c == k) {
