@@ -64,6 +64,8 @@ SAMPLES = 1 << 14
 """The activations of at most this many samples are held at once."""
 HELD = 1 << 28
 """At most this many bytes of activations are held at once, unless the batch of one agent needs more."""
+CACHED, FULL_SPEED = 1 << 24, 128
+"""A CPU is faster if these bytes of activations stay in its cache, as long as so many samples share the weights."""
 LARGE = 1 << 20
 """PyTorch uses several threads if the local agents have at least this many parameters in total."""
 CHUNK = 1 << 24
@@ -216,11 +218,15 @@ class TorchModule(NeuralProblem):
         moved: TorchModule = super().to_device(device)
         moved._wrap_data()
         moved.model = self.model.moved(place)
+        moved.model.max_samples = self._samples_held()
         moved.module = moved.model.module
         moved.loss = moved.model.loss
         moved._try_vmap()
         self._metrics_model = moved.model
         return moved
+
+    def _samples_held(self) -> int:
+        return int(np.clip(HELD // self.model.bytes_per_sample, 1, SAMPLES))
 
     def some(self, who: Array) -> TorchModule:
         """Return the problem of the local agents in the mask `who`. It shares the module, which is not checked again."""
@@ -558,7 +564,7 @@ class TorchModule(NeuralProblem):
         found = checks.probe(self.model, self._X[:3], y, self.classes)
         self._is_plain_mean = found.is_plain_mean
         self.model.bytes_per_sample = found.bytes_per_sample
-        self.model.max_samples = int(np.clip(HELD // found.bytes_per_sample, 1, SAMPLES))
+        self.model.max_samples = min(self._samples_held(), max(CACHED // found.bytes_per_sample, FULL_SPEED))
         self._may_branch = checks.may_branch(self.model)
         evaluated = checks.evaluation_outputs(self.model, self._X[:3], y, found.outputs)
         if self.classes:

@@ -96,7 +96,10 @@ class Image(nn.Module):
         self.shape = colours, side, side
 
     def forward(self, x: Tensor) -> Tensor:
-        return x.view(-1, *self.shape).permute(0, 2, 3, 1).contiguous().permute(0, 3, 1, 2)
+        colours, height, width = self.shape
+        # With one channel, contiguous() would keep the strides of channels-first.
+        pixels = x.view(-1, colours, height, width).permute(0, 2, 3, 1).flatten()
+        return pixels.view(-1, height, width, colours).permute(0, 3, 1, 2)
 
 
 def normed(before: int, after: int, size: int, stride: int, batch_norm: bool = False) -> list[nn.Module]:
