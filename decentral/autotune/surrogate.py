@@ -258,7 +258,8 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
     agents, samples = np.arange(facts.agents), facts.agents * facts.samples
     small = samples * facts.d <= MAX_DATA_ENTRIES and facts.agents * facts.d <= MAX_HESSIAN_ENTRIES
     if small or not _can_project(kind):
-        return losses(agents, math.ceil(samples * facts.d / MAX_DATA_ENTRIES))
+        width = kind.X.shape[1] if type(kind) in LINEAR_MODELS else facts.d  # A softmax has d = columns × classes.
+        return losses(agents, math.ceil(samples * width / MAX_DATA_ENTRIES))
     columns = kind.X.shape[1]
     wide: Any = losses(agents, math.ceil(2 * samples * columns / MAX_DATA_ENTRIES))
     X = wide.X

@@ -37,7 +37,7 @@ from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.constants import DIGITS
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method, method_of
-from decentral.autotune.plan import MAX_SCORED_AGENTS, exceeds_one_rank, has_long_rounds
+from decentral.autotune.plan import exceeds_one_rank, has_long_rounds
 from decentral.autotune.searches import Searches
 from decentral.autotune.surrogate import Curvature
 from decentral.autotune.testbed import Subject
@@ -298,7 +298,7 @@ def _curvature(searches: Searches) -> Curvature:
     facts = exact.facts
     target = searches.experiment.target
     measured = None
-    if facts.agents <= MAX_SCORED_AGENTS and not exceeds_one_rank(exact.setup, facts):
+    if not exceeds_one_rank(exact.setup, facts):
         measured = exact.on_rank_zero(lambda losses: testbed.curvature(Subject(exact.setup, facts, losses, target)))
     if measured is None:
         return Curvature(facts.L, max(2 * facts.mu, facts.L / UNKNOWN_CONDITION))
