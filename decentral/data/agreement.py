@@ -63,6 +63,9 @@ def inputs(
             )
     if not first["inputs"]:
         return []
+    are_plain_numbers = all(len(column) == 1 for column in first["inputs"])
+    if are_plain_numbers and all(site["inputs"] == first["inputs"] for site in sites):
+        return list(first["inputs"])
     if all(site["inputs"] is first["inputs"] for site in sites):
         sites = sites[:2]  # The others would add nothing.
     check_names(sites, [[one["name"] for one in site["inputs"]] for site in sites], advises_keys)
@@ -178,9 +181,11 @@ def check_names(sites: Sequence[Summary], names: list[list[str]], advises_keys: 
 
 def positions(own: Sequence[dict[str, Any]], agreed: Sequence[dict[str, Any]]) -> list[int]:
     """Return the index in `own` of each column of `agreed`."""
-    names, wanted = (_keys([one["name"] for one in columns]) for columns in (own, agreed))
-    place = {name: i for i, name in enumerate(names)}
-    return [*range(len(names))] if names == wanted else [place[name] for name in wanted]
+    names, wanted = ([one["name"] for one in columns] for columns in (own, agreed))
+    if names == wanted:
+        return [*range(len(names))]
+    place = {key: i for i, key in enumerate(_keys(names))}
+    return [place[key] for key in _keys(wanted)]
 
 
 def spelled(value: Any) -> Any:

@@ -90,6 +90,8 @@ def parsed(
     called: dict[int, Caption] = {}
     lines: list[Array] = []
     count = 0
+    texts: Lists[Sequence[str]] = Lists()
+    kept: set[int] = set()  # the columns that are text from the first chunk on
     for numbered, rows, cells in _chunks(source):
         lines.append(np.array(numbered))
         for column in unread:
@@ -111,12 +113,15 @@ def parsed(
                 place, cell = _clearest(".", cells[column])
                 if column not in points or not THOUSANDS["."].fullmatch(cell):
                     points[column] = count + place, cell
+        if not count:
+            kept = set(chosen) - numeric
+        for column in kept:
+            texts.append(column, cells[column], CELL_BYTES * len(rows))
         count += len(rows)
 
-    others = [column for column in chosen if column not in numeric]
-    texts: Lists[Sequence[str]] = Lists()
-    for _, rows, cells in _chunks(source) if others else ():  # a second pass, so that numbers are never kept as strings
-        for column in others:
+    late = set(chosen) - numeric - kept
+    for _, rows, cells in _chunks(source) if late else ():  # a second pass, so that numbers are never kept as strings
+        for column in late:
             texts.append(column, cells[column], CELL_BYTES * len(rows))
     table = TypedTable(source, ColumnShelf(), np.concatenate(lines), called)
     for column in chosen:

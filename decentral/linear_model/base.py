@@ -210,7 +210,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             "data": data,
             "problem": {"name": problem, "l2": penalty / total_weight, "precondition": True},
         }
-        objective = Objective(rows, keys, ranks)
+        objective = Objective(rows, keys, ranks, count)
         goal = solver.goal_of(float(self.tol), int(self.max_iter or MAX_ROUNDS))
         if self.algorithm in (NEWTON, {"name": NEWTON}):
             outputs = 1

@@ -20,6 +20,8 @@ from decentral.problems.linear_objective import Block, InOriginalCoordinates, Su
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
 
+CHEAP_ROTATION = 1024
+"""More columns are decorrelated only if there are as many rows. Else that costs more than the Newton steps it saves."""
 FAR = 1e9
 """Beside a value that is this many times the usual ones of its column, their squares are lost in rounding."""
 
@@ -27,10 +29,10 @@ FAR = 1e9
 class Objective(InOriginalCoordinates):
     """The objective for `keys` of `configure`, with models in the original coordinates. Its constructor is COLLECTIVE."""
 
-    def __init__(self, rows: Rows, keys: dict[str, Any], ranks: Ranks):
+    def __init__(self, rows: Rows, keys: dict[str, Any], ranks: Ranks, pooled_rows: int):
         has_intercept = bool(keys["data"]["intercept"])
         with scratch.in_memory():
-            coordinates = _coordinates(rows, keys, ranks)
+            coordinates = _coordinates(rows, keys, ranks, most_rotated=max(CHEAP_ROTATION, pooled_rows))
         problem = _empty_problem(keys["problem"]["name"])
         y = rows.y
         if problem.targets == "signs":
@@ -72,7 +74,7 @@ class QuickRows(preconditioning.Rows):
         return {"rows": self.total_weight, "mean": origin + shift, "squares": (squares - sums * shift).clip(min=0)}
 
 
-def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks) -> AnyCoordinates:
+def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks, most_rotated: int) -> AnyCoordinates:
     """Return the coordinates of a run on these rows. They depend on neither its graph nor its method. COLLECTIVE."""
     data = keys["data"]
     experiment = _any_experiment(keys["problem"]["name"], data["regression"], data["intercept"])
@@ -84,7 +86,7 @@ def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks) -> AnyCoordinat
         X = with_ones(lazy.of_array(X))
     own = QuickRows(X, rows.weights, data["fewest_rows"])
     with np.errstate(over="ignore", invalid="ignore"):
-        return preconditioning.coordinates_of(experiment, {ranks.rank: own}, ranks)
+        return preconditioning.coordinates_of(experiment, {ranks.rank: own}, ranks, most_rotated=most_rotated)
 
 
 @cache

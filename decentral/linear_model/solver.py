@@ -50,7 +50,10 @@ def by_gossip(objective: Objective, goal: Goal, rows: Rows, keys: dict[str, Any]
     """Run to the tolerance. If the check of the result finds it inaccurate, its Newton steps finish the fit. COLLECTIVE."""
     most_rounds = goal.most_steps - min(KEPT_FOR_NEWTON, goal.most_steps // 2)
     keys = keys | {"max_rounds": most_rounds}
-    result = gossip.run(rows, keys, objective.coordinates, goal.tolerance, objective.sums.ranks)
+    tolerance = goal.tolerance
+    if is_wide:  # Newton steps must finish such a fit anyway.
+        tolerance = max(tolerance, math.sqrt(tolerance))
+    result = gossip.run(rows, keys, objective.coordinates, tolerance, objective.sums.ranks)
     if is_wide:
         goal = replace(goal, tolerance=goal.tolerance * WIDE_TOLERANCE)
     return _finished(objective, goal, result.model, result.rounds)

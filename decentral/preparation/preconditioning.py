@@ -102,11 +102,16 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readin
     return replace(data, coordinates=coordinates_of(e, rows, ranks))
 
 
-def coordinates_of(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True) -> AnyCoordinates:
-    """Return the coordinates for the pooled samples, given the dense or sparse ones of each local agent. COLLECTIVE."""
+def coordinates_of(
+    e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True, most_rotated: int | None = None
+) -> AnyCoordinates:
+    """Return the coordinates for the pooled samples, given the dense or sparse ones of each local agent. COLLECTIVE.
+
+    `most_rotated` lowers `MOST_ROTATED` for dense samples.
+    """
     if sparse.is_sparse(next(iter(rows.values())).X):
         return _sparse_coordinates(e, rows, ranks, look_twice)
-    return _coordinates(e, rows, ranks, look_twice)
+    return _coordinates(e, rows, ranks, look_twice, most_rotated)
 
 
 def _rows(e: Experiment, data: Data, own: Array, ranks: Ranks) -> dict[int, Rows]:
@@ -168,7 +173,9 @@ def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, l
     return SparseCoordinates(features, heavy, block, factor, l2 * factor**2)
 
 
-def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True) -> Coordinates:
+def _coordinates(
+    e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True, most_rotated: int | None = None
+) -> Coordinates:
     """Return the coordinates for the pooled samples, given those of each local agent. COLLECTIVE.
 
     With `look_twice`, a second pass measures the directions in which the columns are nearly collinear.
@@ -188,7 +195,8 @@ def _coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twi
         return ranks.sum(total)
 
     is_nonsmooth = problems.has_nonsmooth_term(e.problem)
-    correlation = pooled_products(2 if features - _has_intercept(e) <= MOST_ROTATED and not is_nonsmooth else 1)
+    is_narrow = features - _has_intercept(e) <= min(MOST_ROTATED, most_rotated or MOST_ROTATED)
+    correlation = pooled_products(2 if is_narrow and not is_nonsmooth else 1)
 
     center = np.zeros(features)
     penalty = np.full(features, float(e.problem["l2"]))
