@@ -238,7 +238,7 @@ def parse(
         defaults = {"every": 0, "metrics": ["grad_norm_sq", "consensus"]}
     defaults |= kind.record_defaults(outer, defaults.get("metrics", built["record"].metrics))
     missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
-    if "every" in missing and "adaptive" not in content.get("record", {}):
+    if not content.get("record", {}).keys() & {"every", "adaptive"}:
         missing["adaptive"] = True
     if outer.epochs and "every" in missing:  # It depends on the rounds; see `resolve_run`.
         missing["every"] = 0

@@ -73,7 +73,7 @@ class RecordTable(Struct, frozen=True):
         early_stopping: If it is not 0, the run ends after this many rows without a better value of `best`.
         tensorboard: Whether the rows are also written as TensorBoard events.
         final: Whether final.npz has the models of all agents, or only their mean.
-        adaptive: Whether a large model may have fewer rows than `every` gives. It is set if `every` is a default.
+        adaptive: Whether a large run may have fewer rows than `every` gives. It is set if `every` is a default.
         log: "file.py:function", which gets each new row of the trace and of training.csv on rank 0, or "".
         log_every: The rounds between two rows of a task's training.csv.
     """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -9,12 +10,15 @@ import numpy as np
 
 from decentral.metrics.mean_model import COLUMNS
 from decentral.metrics.snapshots import room_for, saves_memory
+from decentral.metrics.suspects import suspects
 from decentral.problems.base import Problem
 from decentral.problems.pooled import objective
 from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
+
+AGENTS_AT_ONCE = 8
 
 
 @dataclass(eq=False)
@@ -78,8 +82,19 @@ class Objective:
     def worst(self, x: Array) -> dict[str, Array]:
         """The columns (K,) of the worst agent, for the models (K, n, d); the gap only if F* is known. COLLECTIVE."""
         agents = self.hood.graph.n_agents
-        values = self.of_agents(x, np.arange(len(x) * agents))
-        return {name: column.reshape(len(x), agents).max(axis=1) for name, column in values.items()}
+        numbers = [k * agents + np.sort(suspects(self, models)) for k, models in enumerate(x)]
+        values = self.of_agents(x, np.concatenate([np.zeros(0, np.int64), *numbers]))
+        firsts = np.cumsum([0, *map(len, numbers)])[:-1]
+        return {name: np.maximum.reduceat(column, firsts) for name, column in values.items()}
+
+    def in_groups(self, x: Agents, order: Array) -> Iterator[Array]:
+        """Yield groups of agents that include the worst. The first is `order[0]` alone, which often suffices. COLLECTIVE."""
+        yield order[:1]
+        others = suspects(self, x)
+        if len(others) == len(order):  # Nobody was cleared.
+            others = order[1:]
+        for first in range(0, len(others), AGENTS_AT_ONCE):
+            yield others[first : first + AGENTS_AT_ONCE]
 
     def of_agents(self, x: Array, numbers: Array) -> dict[str, Array]:
         """Return the values of `at_models` under the names of the metrics that are their maxima. COLLECTIVE."""

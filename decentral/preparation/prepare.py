@@ -34,7 +34,6 @@ from decentral.experiment.assembly import Data, build_graph
 from decentral.experiment.from_python import as_experiment
 from decentral.experiment.resolved import resolve_run
 from decentral.experiment.site_files import SiteTable
-from decentral.experiment.spacing import spacing_by_work
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
 from decentral.metrics.names import GAPS
@@ -47,6 +46,7 @@ from decentral.preparation import (
     inputs,
     objective,
     preconditioning,
+    rows,
     same_code,
     sites,
 )
@@ -336,9 +336,7 @@ def complete(
         setup = setup.amended(extrapolate_every=extrapolation.block(e, setup, loaded.sizes, restart))
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
-        if resolved.thins_out:
-            every = spacing_by_work(setup.method, setup.oracle.estimator, loaded.facts, resolved.dtype, setup.weights)
-            resolved = dataclasses.replace(resolved, every=every)
+        resolved = rows.spaced(resolved, e, setup, loaded.facts, checkpoint)
         setup = _with_length(setup, resolved, e, first)
         warnings = list(setup.warnings)
         if e.epochs:

@@ -307,6 +307,7 @@ class RunRecord(JsonObject):
     last_miss: int | None = optional(None)  # the last round that a check has found to miss the target
     model_norm: float | None = optional(None)  # of the mean model, at the target
     worst_at_target: dict[str, float] = optional({})  # the metrics of the worst agent
+    agents_at_target: int | None = optional(None)  # if set, `worst_at_target` covers only so many agents
     cost: Cost = Cost()
     transport_bytes: int = 0
     down_bytes: int = 0  # from a server to its clients

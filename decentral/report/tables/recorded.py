@@ -104,6 +104,8 @@ def _events(run: Run, to: Mapping[str, float]) -> Iterator[Note]:
         worst = record.worst_at_target.get(of_worst)
         if worst and of_worst not in to and worst > FAR_BEHIND * level:
             finding = f"only the mean model met the target, and {of_worst} ended at {worst:.2g}"
+            if record.agents_at_target:
+                finding += f" or more ({record.agents_at_target} agents were evaluated)"
             yield Note("", finding, kind=Kind.OUTCOME)
 
 

@@ -21,6 +21,7 @@ from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import METRICS, WORST
 from decentral.metrics.rows import Metrics, spread_agents
 from decentral.metrics.shared_models import SharedModels
+from decentral.metrics.suspects import farthest
 from decentral.metrics.trend import DEEP, is_untrained
 from decentral.problems.consensus import Consensus
 from decentral.runner.judging import task_faults
@@ -35,6 +36,8 @@ from decentral.storage.run_record import Cause, FinalLosses, RunRecord
 WORSE = 1e3
 """A run has diverged if its metric ends this many times larger than it began."""
 ROUNDS_TO_LEARN = 20
+FARTHEST_AGENTS = 64
+"""If the mean model meets a target, so many agents show how far they lag. Each costs a pass over all data."""
 CHECKED_AGENTS = 3
 """The agents whose models are evaluated on the training samples of all agents, if no test losses are at hand."""
 CLEAR_GAIN = 0.1
@@ -148,8 +151,12 @@ def measure(course: Course, ending: Ending, end: End, record: RunRecord) -> None
     if has_all_rounds or ending.reason is Reason.STOPPED_EARLY:
         record.training_losses = _training_losses_if_test_stays(course, end)
     elif setup.problem.convex and course.experiment.target.keys() & WORST.keys():
-        worst = metrics.objective.worst(metrics.snapshots.models(end.index)[None])
-        record.worst_at_target = {name: float(values[0]) for name, values in worst.items()}
+        x = metrics.snapshots.models(end.index)
+        some = farthest(metrics.objective, x, FARTHEST_AGENTS)
+        worst = metrics.objective.of_agents(x[None], some)
+        record.worst_at_target = {name: float(values.max()) for name, values in worst.items()}
+        if len(some) < setup.graph.n_agents:
+            record.agents_at_target = len(some)
 
 
 def warnings(course: Course, ending: Ending, end: End, best: Best) -> list[str]:

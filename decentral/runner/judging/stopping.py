@@ -19,7 +19,6 @@ from decentral.storage.records import Row, reached
 
 OVERRUN = 8
 """A short run computes fewer than this many rounds past its target, and a long one less than the share `LATE_SPACING`."""
-AGENTS_AT_ONCE = 8
 
 
 @dataclass
@@ -63,7 +62,7 @@ class Stopping:
             return {}
         agents = self.objective.hood.graph.n_agents
         order = np.roll(np.arange(agents), -self.suspect)
-        for group in np.split(order, range(1, agents, AGENTS_AT_ONCE)):
+        for group in self.objective.in_groups(x, order):
             values = self.objective.of_agents(x[None], group)
             for name in worst:
                 if not values[name].max() <= self.target[name]:

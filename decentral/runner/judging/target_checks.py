@@ -1,4 +1,4 @@
-"""Find the first round at the target, although the rows of a run with rounds = "auto" are far apart.
+"""Find the first round at the target, although the rows thin out, as with rounds = "auto".
 
 A *check* is a snapshot between two rows. It enters the trace only if it meets the target. After each row, the checks begin
 halfway to the round in which the target is expected, and are of one of two kinds:
@@ -7,6 +7,7 @@ halfway to the round in which the target is expected, and are of one of two kind
                 and only the others cost a pass over the data.
     plain       For any other target, a check is evaluated as a row, and the next one is again halfway.
 
+With a number of rounds, the checks begin at once, so that they also find an error that dips below the target.
 The fit of an estimator may end a few rounds late. Its checks are plain, and go all the way to the expected round.
 
 No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
@@ -25,7 +26,6 @@ from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import WORST
 from decentral.runner.judging.course import Course
 from decentral.runner.judging.gradient_bound import GradientBound
-from decentral.runner.judging.stopping import AGENTS_AT_ONCE
 from decentral.state import Agents, Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
@@ -83,6 +83,8 @@ class TargetChecks:
         self.approach = Approach()
         if may_end_late:
             self.approach.next_check = row_rounds.after(0)
+        elif not course.experiment.has_auto_rounds:
+            self.approach.next_check = 1
         stored_bound = None
         if start is not None and start.approach:
             self.approach = Approach(**start.approach)
@@ -135,7 +137,9 @@ class TargetChecks:
         if k == 0:
             return
         wait = approach.rounds_left(k) / 2
-        if self.may_end_late:
+        if not self.course.experiment.has_auto_rounds:
+            wait = 0
+        elif self.may_end_late:
             wait = 2 * wait + LATE_SPACING * k + 1
         elif not self._is_screened(k):
             wait = max(wait, LEAST_SPACING * k)
@@ -201,8 +205,8 @@ class TargetChecks:
 
         bounds = np.zeros(agents)
         bounds[self.hood.agents] = self._bounds_of_agents(x)
-        suspects = np.argsort(-self.hood.sum(bounds), kind="stable")
-        for group in np.split(suspects, range(1, agents, AGENTS_AT_ONCE)):
+        order = np.argsort(-self.hood.sum(bounds), kind="stable")
+        for group in self.objective.in_groups(x, order):
             points = self.objective.models_of(x, group)
             gradients = self.objective.gradients(points)
             norms = _squared_norms(gradients)

@@ -77,10 +77,12 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
     if not e.target and not needs_patience:
         return ""
     rows = stored_rows(checkpoint, last, resolved.row_rounds)
-    if resolved.thins_out:  # The target may have been met between two of these rows.
+    if resolved.thins_out or record.last_miss is not None:  # The target may have been met between two of these rows.
         rows = stored_rows(checkpoint, last, RowRounds(1))
     missing = [k for k in resolved.row_rounds.before(last) if k >= changed_at and k not in rows]
-    if missing and not e.record.adaptive:  # A default of record.every follows the length, and must not cost the run.
+    has_checked = stored.settings.get("record.adaptive") and record.target == e.target
+    is_default = e.record.adaptive and (has_checked or e.kind.has_module or e.has_auto_rounds)
+    if missing and not is_default:  # A default of record.every follows the length, and must not cost the run.
         return f"its trace has no row for round {missing[0]}, where this run may stop (its record.every is {every})"
     for k, row in rows.items():
         if k < changed_at:

@@ -55,7 +55,7 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
         stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
     doubt = ""
     if stored and not request.resume:
-        doubt = doubt_about(e, stored) or _doubt_about_sites(stored, ranks)
+        doubt = doubt_about(e, stored) or _doubt_about_sites(stored, ranks) or _lack_of_rows(e, stored)
     outdated = doubt or _why_outdated(e, stored, ranks)
 
     def decide() -> dict[str, Any]:
@@ -134,6 +134,12 @@ def doubt_about(e: Experiment, record: RunRecord) -> str:
     if record.status in DONE and (name := inputs.unverifiable_code(e)):
         return f"what {name} reads may have changed since the stored run"
     return ""
+
+
+def _lack_of_rows(e: Experiment, record: RunRecord) -> str:
+    if e.record.adaptive or not 0 < e.record.every < (record.every or 0):
+        return ""
+    return f"the stored trace has fewer rows than record.every = {e.record.every} gives"
 
 
 def _doubt_about_sites(record: RunRecord, ranks: Ranks) -> str:
@@ -222,7 +228,7 @@ def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
         log.warning(f"{notice} of this stored run: {RERUN}")
     if not e.record.adaptive and record.status != "diverged":
         rows = len(read_trace(e.folder / "trace.csv")["round"])
-        every = record.every or e.record.every
+        every = e.record.every or record.every
         if every and rows <= record.rounds_run // every:
             log.warning(f"the stored trace has fewer rows than record.every = {every} gives: {RERUN}")
     if doubt := _doubt_about_sites(record, ranks):

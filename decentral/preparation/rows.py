@@ -1,0 +1,65 @@
+"""Space the rows of the trace so that evaluating all data does not outweigh the training, unless record.every is given."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from decentral import logs
+from decentral._version import __version__
+from decentral.algorithms.facts import Facts
+from decentral.algorithms.floors import floor_reason
+from decentral.algorithms.run_length import ResolvedRun
+from decentral.autotune import prices
+from decentral.experiment import Experiment
+from decentral.experiment.spacing import SHARE, spacing_by_work
+from decentral.loop import Setup
+from decentral.metrics.names import WORST
+from decentral.preparation.trace import FEW_AGENTS
+from decentral.storage.checkpoint import Checkpoint
+
+log = logs.Logger(__name__)
+CHEAP_SECONDS = 0.2
+"""A run keeps all its rows if together they cost at most this, in the counted seconds of `prices`."""
+FEW_ROWS = 32
+"""It also keeps so many rows whatever they cost. A longer run has at least half as many."""
+EXACT_TARGETS = (["grad_norm_sq"], ["grad_norm_sq_worst"])
+"""The targets whose first round `target_checks` finds between the rows."""
+
+
+def spaced(
+    resolved: ResolvedRun, e: Experiment, setup: Setup, facts: Facts, checkpoint: Checkpoint | None
+) -> ResolvedRun:
+    """Return the run with its rows, given a set-up without "auto"."""
+    if resolved.thins_out:
+        every = spacing_by_work(setup.method, setup.oracle.estimator, facts, resolved.dtype, setup.weights)
+        return replace(resolved, every=every)
+    if not e.record.adaptive or e.record.best or e.kind.has_module or setup.data is None:
+        return resolved
+    if checkpoint is not None and (checkpoint.begun_by or checkpoint.version) != __version__:
+        return resolved  # It would give up rows that the run has stored.
+    if e.target and not _has_exact_checks(e, setup):
+        return resolved
+
+    price = prices.on_problem(setup, facts)
+    row_price = price.gradient
+    if set(WORST.values()) & set(e.metrics):
+        row_price *= 1 + min(facts.agents, FEW_AGENTS)
+    most_rows = max(FEW_ROWS, CHEAP_SECONDS / row_price)
+    every = resolved.every
+    while resolved.rounds / every > most_rows and row_price > SHARE * every * price.round:
+        every *= 2
+    if every == resolved.every:
+        return resolved
+    log.info(f"metrics about every {every} rounds, to save time: record.every sets another interval")
+    return replace(resolved, every=every, thins_out=bool(e.target))
+
+
+def _has_exact_checks(e: Experiment, setup: Setup) -> bool:
+    """The checks assume an error that falls steadily. A noisy run may dip below its target in any round."""
+    problem = setup.problem
+    if list(e.target) not in EXACT_TARGETS or not problem.convex or problem.nonsmooth_term is not None:
+        return False
+    estimator = setup.oracle.estimator
+    is_random = bool(getattr(estimator, "snapshot_samples", None))
+    is_steady = setup.schedule is None and not e.faults and e.network.delivers_all(setup.method)
+    return is_steady and floor_reason(setup.method, estimator, setup.graph.n_agents, is_random) is None

@@ -1,0 +1,105 @@
+"""A large run leaves out rows and agents, and still reports what a run with all of them does."""
+
+import numpy as np
+import pytest
+
+import decentral
+from decentral.metrics import suspects
+from decentral.metrics.objective import Objective
+from decentral.preparation import rows
+from decentral.runner.running import attempt
+from tests.compat.stored_examples import StopAfter, Stopped
+
+pytestmark = pytest.mark.usefixtures("no_search")
+X = np.random.default_rng(0).normal(size=(20_000, 4))
+Y = X @ [1, -1, 0.5, 0] > np.random.default_rng(1).logistic(size=len(X))
+SAGA = {"name": "lt-admm-cc", "estimator": {"name": "saga", "batch": 32}, "local_steps": 4}
+WORST = "grad_norm_sq_worst"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def costly_rows(monkeypatch):
+    monkeypatch.setattr(rows, "CHEAP_SECONDS", 0.0)
+
+
+def run(size=4000, resume=False, watch=None, **keys):
+    table = {"graph": "ring:4", "algorithm": SAGA, "data": (X[:size], Y[:size]), "rounds": 200} | keys
+    return decentral.run(table, resume=resume, watch=watch, try_remedies=False)
+
+
+def test_a_small_run_keeps_every_row_and_a_ten_times_longer_one_does_not():
+    assert len(run(len(X), rounds=300).trace["round"]) == 301
+    assert len(run(len(X), rounds=3000).trace["round"]) < 1000
+
+
+@pytest.mark.usefixtures("costly_rows")
+def test_only_a_default_interval_grows_and_the_models_stay():
+    assert len(run(rounds=32).trace["round"]) == 33
+    thinned = run()
+    assert len(thinned.trace["round"]) < 101 and thinned.trace["round"][-1] == 200
+    with pytest.warns(match="fewer rows than record.every = 1"):
+        whole = run(record={"every": 1})
+    assert len(whole.trace["round"]) == 201 and np.array_equal(whole.x, thinned.x)
+
+
+@pytest.mark.usefixtures("costly_rows")
+@pytest.mark.parametrize(("metric", "is_thinned"), [("grad_norm_sq", True), (WORST, True), ("gap", False)])
+def test_the_rounds_to_a_target_are_those_with_all_rows(metric, is_thinned):
+    keys = {"rounds": 2000, "target": {metric: 1e-10}}
+    default, whole = run(**keys), run(name="whole", record={"every": 1}, **keys)
+    first_rounds = [one.trace["round"][np.argmax(one.trace[metric] <= 1e-10)] for one in (default, whole)]
+    assert default.status == "target" and first_rounds[0] == first_rounds[1] > 0
+    assert (len(default.trace["round"]) < len(whole.trace["round"])) == is_thinned
+
+
+@pytest.mark.usefixtures("costly_rows")
+@pytest.mark.parametrize("target", [{}, {WORST: 1e-10}])
+def test_a_thinned_run_resumes(target, monkeypatch):
+    monkeypatch.setattr(attempt, "HEARTBEAT", 0)
+    keys = {"rounds": 600, "target": target, "record": {"checkpoint": 25}}
+    with pytest.raises(Stopped):
+        run(watch=StopAfter(60), **keys)
+    resumed, straight = run(resume=True, **keys), run(name="straight", **keys)
+    assert np.array_equal(resumed.x, straight.x) and np.array_equal(resumed.trace["round"], straight.trace["round"])
+
+
+def worst_gradient(models, size):
+    """Return the largest squared gradient norm of the pooled logistic loss at these models."""
+    features = np.column_stack([X[:size], np.ones(size)])
+    residuals = 1 / (1 + np.exp(-models @ features.T)) - Y[:size]
+    gradients = residuals @ features / size + models * [1, 1, 1, 1, 0] / size
+    return np.square(gradients).sum(axis=1).max()
+
+
+@pytest.mark.parametrize(("side", "most_passes"), [(15, np.inf), (16, 150), (32, 300)])
+def test_the_worst_agent_is_found_without_evaluating_all(side, most_passes, monkeypatch):
+    passes = []
+    of_agents = Objective.at_models
+    monkeypatch.setattr(Objective, "at_models", lambda o, x, some: passes.append(len(some)) or of_agents(o, x, some))
+    keys = {"graph": f"torus:{side}x{side}", "algorithm": "nids", "precondition": False, "rounds": 5000}
+    outcome = run(8 * side**2, target={WORST: 1e-4}, record={"every": 250}, **keys)
+    assert outcome.row[WORST] == pytest.approx(worst_gradient(outcome.x, 8 * side**2), rel=1e-6)
+    assert outcome.status == "target" and max(passes) <= most_passes
+
+
+@pytest.mark.parametrize("spread", [1e-4, 0.1, 10])
+def test_the_suspects_include_the_worst_at_any_distance(spread):
+    made = decentral.setup({"graph": "ring:300", "algorithm": "nids", "data": (X[:1200], Y[:1200]), "step_size": 0.1})
+    models = spread * np.random.default_rng(0).standard_t(3, (300, 5)) + [1, -1, 0.5, 0, 0]
+    objective = Objective(made.problem, made.hood)
+    found = suspects.suspects(objective, models)
+    assert worst_gradient(models[found], 1200) == pytest.approx(worst_gradient(models, 1200), rel=1e-12)
+    assert objective.at_models(models[None], np.arange(300))[0].argmax() in found
+    assert len(found) < 30 or spread > 1e-4
+
+
+def test_a_report_says_that_only_some_agents_were_evaluated(command):
+    keys = {"algorithm": "nids", "graph": "ring:100", "rounds": 500, "published": True}
+    outcome = run(target={"grad_norm_sq": 1e-6}, **keys)
+    assert outcome.record["agents_at_target"] == 64
+    assert "or more (64 agents were evaluated)" in " ".join(command("compare", str(outcome.folder)).out.split())
