@@ -108,7 +108,8 @@ setup(
         "lightning": [*TORCH, "pytorch-lightning>=2.6"],
         "gpu": ["cupy-cuda12x>=14"],  # for a CUDA 12 toolkit that is already installed
         "cuda12": ["cupy-cuda12x[ctk]>=14"],  # with NVRTC, cuBLAS and the headers
-        "cuda13": ["cupy-cuda13x[ctk]>=14"],
+        # [ctk] pins another cuBLAS than PyTorch does, so pip would fall back to an old PyTorch.
+        "cuda13": ["cupy-cuda13x>=14", "nvidia-cublas==13.*", "nvidia-cuda-nvrtc==13.*", "nvidia-cuda-runtime==13.*"],
         "tensorboard": ["tensorboard>=2.16"],
         "fastest": ["cvxpy>=1.8"],
         "docs": DOCS,

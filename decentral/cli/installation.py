@@ -13,6 +13,7 @@ from decentral import experiment, kernels, runner
 from decentral._version import __version__
 from decentral.cli.launch import families, mpirun
 from decentral.errors import ConfigError, install_command
+from decentral.kernels.devices import FOR_CUDA_13
 from decentral.launcher import launched
 from decentral.neighborhood.ranks import Ranks
 
@@ -85,7 +86,7 @@ def _cupy() -> str:
     for package in CUPY:
         with suppress(PackageNotFoundError):
             return f"{version(package)} ({package}); to test the GPU, run decentral check --gpu"
-    return f"not installed; {install_command('cupy-cuda13x[ctk]')}, or cupy-cuda12x[ctk] for a V100 or a CUDA 12 driver"
+    return f"not installed; {install_command(*FOR_CUDA_13)}, or cupy-cuda12x[ctk] for a V100 or a CUDA 12 driver"
 
 
 def self_test() -> runner.Outcome:

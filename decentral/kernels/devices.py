@@ -113,11 +113,15 @@ def check_cache(error: Exception) -> None:
         raise ConfigError(f"CuPy cannot store its kernels ({error.strerror}): {gpu.CACHE_ADVICE}") from None
 
 
+FOR_CUDA_13 = ("cupy-cuda13x", "nvidia-cublas==13.*", "nvidia-cuda-nvrtc==13.*", "nvidia-cuda-runtime==13.*")
+"""CuPy and the libraries that we use. Its extra [ctk] conflicts with those of PyTorch."""
+
+
 def install_advice() -> str:
     """Return the command that installs CuPy with the CUDA libraries. Two CuPy packages would overwrite each other."""
     if advice := _other_vendor():
         return advice
-    return f"{install_command('cupy-cuda13x[ctk]')} (cupy-cuda12x[ctk] for a V100, or if nvidia-smi shows CUDA 12)"
+    return f"{install_command(*FOR_CUDA_13)} (cupy-cuda12x[ctk] for a V100, or if nvidia-smi shows CUDA 12)"
 
 
 def _likely_cause(error: str, runtime: Any) -> str:

@@ -28,8 +28,10 @@ def test_the_extras_are_those_of_the_guide():
     extras = {key.value: ast.literal_eval(value) for key, value in pairs if "cupy" in ast.unparse(value)}
     guide = (ROOT / "docs" / "gpu.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\|[^|]*\| `(cupy-[^`]*)`[^|]*\| `(\w+)` \|$", guide, re.MULTILINE)
-    assert extras == {extra: [f"{package}>=14"] for package, extra in listed}
-    assert all(extras[f"cuda{major}"][0].startswith(f"cupy-cuda{major}x[ctk]") for major in (12, 13))
+    assert {extra: packages[0] for extra, packages in extras.items()} == {
+        extra: f"{package}>=14" for package, extra in listed
+    }
+    assert extras["cuda13"][1:] == list(devices.FOR_CUDA_13[1:])
 
 
 def test_a_cupy_that_cannot_be_imported_is_not_called_missing(cupy, monkeypatch):
