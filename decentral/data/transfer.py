@@ -26,6 +26,8 @@ RETRIES = 2
 """How often an interrupted download restarts."""
 PAUSE = 1.0
 """Seconds before a restart."""
+UNKNOWN_ISSUER = (2, 18, 19, 20, 21)
+"""The codes with which OpenSSL says that a certificate leads to no trusted one. Trust cures no other fault."""
 MISSING = (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN)  # S3 answers 403 for a missing file
 HEADERS = {"User-Agent": "decentral"}
 
@@ -105,6 +107,8 @@ def _blocks(response: HTTPResponse) -> Iterator[bytes]:
 def _reason(error: Exception) -> str:
     cause = error.reason if isinstance(error, URLError) else error
     if isinstance(cause, ssl.SSLCertVerificationError):
+        if cause.verify_code not in UNKNOWN_ISSUER:
+            return f"its certificate is not valid: {cause.verify_message}; ask its owner for a new one"
         return (
             f"its certificate is not trusted: {cause.verify_message}; "
             "SSL_CERT_FILE or SSL_CERT_DIR names the trusted ones"

@@ -15,7 +15,9 @@ import tarfile
 import threading
 import urllib.request
 import zipfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -239,26 +241,48 @@ def test_no_login_is_sent(site: Site, tmp_path: Path, monkeypatch: pytest.Monkey
     assert logins == [None, None]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("variable", "trusted"), [("SSL_CERT_DIR", "trusted"), ("SSL_CERT_FILE", "trusted/own.pem")])
-def test_trusted_certificates(variable: str, trusted: str, site: Site, tmp_path: Path, monkeypatch: Any) -> None:
-    (tmp_path / "trusted").mkdir()
-    request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=mirror -addext subjectAltName=IP:127.0.0.1"
-    for arguments in f"{request} -keyout key.pem -out trusted/own.pem", "rehash trusted":
-        subprocess.run(["openssl", *arguments.split()], cwd=tmp_path, check=True, capture_output=True)
+@contextmanager
+def mirror_with_certificate(site: Site, folder: Path, *commands: str) -> Iterator[str]:
+    """Yield the URL of a mirror. The commands of openssl must write its own.pem and key.pem."""
+    (folder / "trusted").mkdir()
+    for arguments in (*commands, "rehash trusted"):
+        subprocess.run(["openssl", *arguments.split()], cwd=folder, check=True, capture_output=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "trusted/own.pem", tmp_path / "key.pem")
+    context.load_cert_chain(folder / "trusted/own.pem", folder / "key.pem")
     with Site() as mirror:
-        mirror.files, url = site.files, mirror.url.replace("http", "https")
+        mirror.files = site.files
         mirror.socket = context.wrap_socket(mirror.socket, server_side=True)
         threading.Thread(target=mirror.serve_forever, args=(0.005,), daemon=True).start()
         try:
-            with pytest.raises(UnreachableError, match=f"not trusted.*{variable}"):
-                fetch("tiny", source=url)
-            monkeypatch.setenv(variable, str(tmp_path / trusted))
-            assert_obtained(BITS, SIGNS, source=url)
+            yield mirror.url.replace("http", "https")
         finally:
             mirror.shutdown()
+
+
+NEW_CERTIFICATE = "req -x509 -newkey rsa:2048 -nodes"
+OF_MIRROR = (
+    f"{NEW_CERTIFICATE} -subj /CN=mirror -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out trusted/own.pem"
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("variable", "trusted"), [("SSL_CERT_DIR", "trusted"), ("SSL_CERT_FILE", "trusted/own.pem")])
+def test_trusted_certificates(variable: str, trusted: str, site: Site, tmp_path: Path, monkeypatch: Any) -> None:
+    with mirror_with_certificate(site, tmp_path, OF_MIRROR) as url:
+        with pytest.raises(UnreachableError, match=f"not trusted.*{variable}"):
+            fetch("tiny", source=url)
+        monkeypatch.setenv(variable, str(tmp_path / trusted))
+        assert_obtained(BITS, SIGNS, source=url)
+
+
+@pytest.mark.slow
+def test_a_trusted_authority_that_fails_the_strict_check_is_not_called_untrusted(site, tmp_path, monkeypatch):
+    authority = f"{NEW_CERTIFICATE} -subj /CN=authority -keyout ca.key -out ca.pem"  # It lacks a key usage.
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    mirror = mirror_with_certificate(site, tmp_path, authority, f"{OF_MIRROR} -CA ca.pem -CAkey ca.key")
+    with mirror as url, pytest.raises(UnreachableError, match="not valid: .*key usage") as refusal:
+        fetch("tiny", source=url)
+    assert "SSL_CERT" not in str(refusal.value)
 
 
 def test_the_other_address_of_a_publisher_is_tried(site: Site) -> None:
