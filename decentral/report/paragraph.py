@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from decentral import algorithms
 from decentral.errors import counted
-from decentral.report.reading.equal_errors import with_equal_errors
-from decentral.report.reading.groups import Group, in_words, listed, problem_text, quoted, range_in_words
+from decentral.report.reading.groups import Group, in_words, problem_text, quoted, range_in_words
 from decentral.report.reading.keys import is_factor, key_in_words
 from decentral.report.reading.own_names import plain_name
 from decentral.report.reading.runs import Run, maximized, title_of
@@ -64,7 +62,7 @@ def paragraph(comparison: Comparison) -> str:
         *_stopping(runs),
         HOW_COUNTED[comparison.traffic],
         *_time(comparison),
-        *_coincidences(together),
+        *_lead_and_cedas(runs),
     ]
     return " ".join(sentences)
 
@@ -314,26 +312,9 @@ def _time(comparison: Comparison) -> list[str]:
     return how_timed(comparison.runs) + [note.in_paper for note in network_notes(comparison.runs)]
 
 
-def _coincidences(together: Sequence[Group]) -> Iterator[str]:
-    """Name the methods whose runs have the same errors, and say if LEAD and CEDAS differ only in their parameters."""
-    places: dict[tuple[str, ...], list[str]] = {}
-    for where, (*place,) in itertools.groupby(together, lambda group: group.where):
-        for same in with_equal_errors(place):
-            places.setdefault(tuple(_name(group, together) for group in same), []).append(where)
-    for names, own in places.items():
-        if len(set(own)) < len({group.where for group in together}):
-            yield f"{listed(names)} coincide on {_series(map(quoted, own))}: all their recorded errors agree there."
-        else:
-            yield f"{listed(names)} coincide: all their recorded errors agree."
-    runs = [run for group in together for run in group.runs if run.rows]
+def _lead_and_cedas(runs: Sequence[Run]) -> Iterator[str]:
+    """Say if LEAD and CEDAS differ only in their parameters."""
     lead = [run.label for run in runs if run.origin and type(run.built_in_method) is algorithms.LEAD]
     cedas = [run for run in runs if run.origin and type(run.built_in_method) is algorithms.CEDAS]
     if lead and cedas and not any(run.run_record.parameters.get("decay") or run.schedule for run in cedas):
         yield "With a constant step size, CEDAS is LEAD with a rescaled dual variable."
-
-
-def _name(group: Group, together: Sequence[Group]) -> str:
-    """Return the method of a group, or its label if the method has several."""
-    if any(other.method == group.method and other.label != group.label for other in together):
-        return group.label
-    return group.method

@@ -248,7 +248,7 @@ def test_bad_value(
     ),
     ("list algoritms", '(did you mean "algorithms"?); known: '),
     ("bench kernel", '(did you mean "kernels"?); known: '),
-    ("bench target --size 5000", "--size 5000 is for bench kernels: leave it out for bench target"),
+    ("bench local --size 5000", "--size 5000 is for bench kernels: leave it out for bench local"),
     ("bench kernels --size 5", "--size 5: give an integer, at least 1000"),
     ("bench kernels --size 400000000000000", "arrays of this length do not fit into memory"),
     ("run", "arguments are required: config. See: decentral run --help"),

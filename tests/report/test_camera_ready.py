@@ -153,18 +153,13 @@ def test_the_paragraph_has_the_numbers_of_the_runs(study):
         "The step sizes are fixed in advance.",
         "3 seeds (0 to 2)",
         "≤ 0.0001, or else after 500 rounds",
-        "LEAD and CEDAS coincide: all their recorded errors agree.",
+        "CEDAS is LEAD with a rescaled dual variable",
     ):
         assert part in text
 
 
-def test_methods_coincide_only_where_all_seeds_agree(study):
-    odd = runs_of(study, "CEDAS")[1]
-    other = replace(odd, trace=odd.trace | {"consensus": 1.01 * odd.trace["consensus"]})
-    text = paragraph(compared([other if run is odd else run for run in study]))
-    assert "LEAD and CEDAS coincide on complete: " in text and "CEDAS is LEAD with a rescaled dual variable" in text
-    text = paragraph(compared([run for run in study if run.label != "CEDAS"]))
-    assert "coincide" not in text and "CEDAS" not in text
+def test_the_paragraph_names_no_method_that_did_not_run(study):
+    assert "CEDAS" not in paragraph(compared([run for run in study if run.label != "CEDAS"]))
 
 
 def test_the_paragraph_tells_the_methods_apart(study):

@@ -6,7 +6,6 @@ import decentral
 from decentral.experiment import marks
 from decentral.report import read_runs
 from decentral.report.drawing.grid_maps import grids_of
-from decentral.report.reading import equal_errors
 from decentral.report.tables.comparison import compared
 
 STEP_SIZES, MIXING_STEPS = (0.1, 0.2, 0.3, 0.4), (0.25, 0.5, 0.75)
@@ -35,11 +34,4 @@ def test_the_cells_of_a_grid_share_one_mark(sweep, monkeypatch):
     calls = count_calls(monkeypatch, marks, "mark")
     (grid,) = grids_of(sweep)
     assert len(grid.rows) == len(STEP_SIZES) * len(MIXING_STEPS)
-    assert len(calls) == 1
-
-
-def test_only_similar_traces_are_compared_in_full(sweep, monkeypatch):
-    calls = count_calls(monkeypatch, equal_errors, "_have_equal_errors")
-    groups = [row.group for row in sweep]
-    equal_errors.with_equal_errors([*groups, groups[0]])
     assert len(calls) == 1

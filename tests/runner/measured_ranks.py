@@ -22,7 +22,6 @@ from decentral.metrics import objective, shared_models, snapshots
 from decentral.neighborhood import mpi_neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import run_folder
-from decentral.runner.judging import metrics_traffic
 from decentral.runner.progress import Silent
 from decentral.runner.running import attempt
 from decentral.storage import checkpoint, final, npz
@@ -125,7 +124,7 @@ def memory_of_options():
 def main():
     warnings.simplefilter("ignore")
     # These limits treat a model of 400 kB as large.
-    run_folder.LARGE = final.SMALL = snapshots.BUFFER = attempt.HEARTBEAT = metrics_traffic.NOTABLE = 0
+    run_folder.LARGE = final.SMALL = snapshots.BUFFER = attempt.HEARTBEAT = 0
     npz.PIECE = objective.COLUMNS = shared_models.COLUMNS = 4096
     straight = decentral.run(configured("straight"))
     mpi.Watched.__getattr__ = counted

@@ -1,12 +1,9 @@
 """The bytes and the collective calls of a task's metrics."""
 
-from types import SimpleNamespace
-
 import pytest
 import torch
 
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.judging import metrics_traffic
 from decentral.torch import Task
 from decentral.transport import collectives
 from tests.all_cases import long
@@ -76,13 +73,3 @@ def test_an_evaluation_makes_few_all_reduces(smallest_compressed, expected, tmp_
         run(tmp_path / str(rounds), rounds=rounds, record=record)
         counts.append(len(calls))
     assert counts[2] - counts[1] == expected * 10
-
-
-@pytest.mark.core
-@pytest.mark.parametrize("spacing", [10, 100, 128])
-@pytest.mark.parametrize("best", ["", "test_loss"])
-def test_the_warning_advises_only_what_lowers_the_bytes(spacing, best):
-    metrics = SimpleNamespace(hood=SimpleNamespace(ranks=2), sends_models=True, evaluator=None)
-    [text] = metrics_traffic.warnings(jobs.configured(record={"best": best}), metrics, 10**9, 10**6, spacing, 100)
-    assert ("record.every" in text) == (spacing == 10)
-    assert ("record.metrics" in text) == (not best)

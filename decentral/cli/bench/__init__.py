@@ -1,7 +1,6 @@
 """Run a benchmark. Speeds are reported as ratios measured in the same run, with a description of the machine.
 
 decentral bench rounds      in one process: rounds per second against a loop over agents, and a profile of a round
-decentral bench target      in one process: seconds, rounds and bytes to reach 1e-6; cost of metrics and start-up
 decentral bench kernels     compressors against an array copy and against library implementations
 decentral bench local       a local SAGA step against scikit-learn's, on data of four common shapes
 decentral bench fit         LogisticRegression with LT-ADMM-CC and with Newton steps against L-BFGS; also on ranks
@@ -33,7 +32,7 @@ from decentral.errors import ConfigError, install_command
 from decentral.host import keep_freed_memory
 from decentral.neighborhood import launched
 
-WHAT = ("rounds", "target", "kernels", "local", "fit", "study", "exchange", "ddp")
+WHAT = ("rounds", "kernels", "local", "fit", "study", "exchange", "ddp")
 LEAST = 1000
 """The smallest --size. The sparsest top-k of `bench kernels` keeps a thousandth of the entries."""
 SECONDS, STEPS = 0.5, 15

@@ -13,8 +13,6 @@ from decentral.graph import Graph
 from decentral.problems import Logistic
 from decentral.state import Agents, Array
 
-TOLERANCE = 1e-6
-
 
 def workload(own: Array, d: int = 100, samples: int = 1000, seed: int = 1, dtype: str = "float64") -> Logistic:
     """Return logistic regression with l2 = 0.01 for the agents `own`. Each has its own feature mean and true model."""

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from decentral import logs
-from decentral.errors import Notice, Topic, several
+from decentral.errors import several
 from decentral.estimators.training import mode_of
 from decentral.loop import Setup
 from decentral.metrics.running_statistics import own_samples, pooled
-from decentral.runner.judging import coefficient_error, metrics_traffic
+from decentral.runner.judging import coefficient_error
 from decentral.runner.outcome import Ending
 from decentral.runner.running.ledger import Ledger, Traffic
 from decentral.state import Array
@@ -167,8 +167,3 @@ def _warnings(result: Result, ledger: Ledger, k: int, traffic: Traffic) -> Itera
         if fault.round >= k and result.ending.reason.status in ("finished", "target"):
             who = several("agent", fault.agents, "was", "were")
             yield f"the run ended before round {fault.round}, in which {who} to be lost according to [[faults]]"
-    sent = traffic.overhead_bytes["metrics"]
-    for warning in metrics_traffic.warnings(
-        e, ledger.metrics, sent, traffic.transport_bytes, ledger.row_rounds.every, k
-    ):
-        yield Notice.of(Topic.SPEED, warning)

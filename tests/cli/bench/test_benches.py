@@ -15,14 +15,13 @@ import pytest
 
 from decentral.algorithms.d_psgd import DPSGD
 from decentral.cli import bench
-from decentral.cli.bench import kernels, target
+from decentral.cli.bench import kernels
 from decentral.cli.bench.workload import ring, workload
 from decentral.compressors import Quantize
 from decentral.errors import ConfigError
 from decentral.estimators import Full, Oracle
 from decentral.graph.weights import mixing
 from decentral.loop import Setup, rounds
-from decentral.neighborhood.traffic import HEADER
 from decentral.random import Key, Purpose
 
 
@@ -111,21 +110,6 @@ def test_torch_does_the_same_work(bits: int, d: int) -> None:
     error = (codes - top / 2) - blocks * (top / 2 / scales)  # in steps
     assert abs(error).max() < 1 + 1e-4 and abs(error.flat[:d].mean()) < math.sqrt(20 / d)
     assert not error[blocks == 0].any()
-
-
-def test_target(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every method reaches the tolerance, and is reported as failed if it gets one round less than it needs."""
-    *methods, metrics, start = bench.rows("target", 0.001, 0)
-    assert metrics["rounds"] == 1000 and start["seconds"] > 0
-    assert len(methods) == 8 and all(row["rounds"] > 1 for row in methods)
-    first = methods[0]
-    assert first["what"] == "exact diffusion"  # one vector of 100 float64 to each of two neighbors
-    assert first["bytes an agent sends"] == first["rounds"] * 2 * (100 * 8 + HEADER)
-
-    monkeypatch.setattr(target, "MOST", int(first["rounds"]) - 1)
-    monkeypatch.setattr(target, "around", list)
-    short = bench.rows("target", 0.001, 0)
-    assert [math.isnan(row["rounds"]) for row in short] == [row["rounds"] > target.MOST for row in methods]
 
 
 def test_exchange_needs_ranks() -> None:
