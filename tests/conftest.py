@@ -46,11 +46,11 @@ def rank(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture(autouse=True)
-def without_earlier_sigterm():
-    """SIGTERM in the run of one test must not end the next test."""
+def without_earlier_signal():
+    """A signal in the run of one test must not change how this process exits."""
     yield
-    if termination := sys.modules.get("decentral.runner.running.termination"):
-        termination.stopped = termination.finalization.patience = None
+    if finalization := sys.modules.get("decentral.transport.finalization"):
+        finalization.exits.stopped_by, finalization.patience = 0, None
 
 
 @pytest.fixture

@@ -54,9 +54,11 @@ def _without_gc() -> Iterator[None]:
 def run(options: Namespace) -> int:
     began = time.monotonic()
     with _without_gc():
-        from decentral import host, runner
+        from decentral import host
         from decentral.cli.printing import Printer, outcome_text, print_outcome
         from decentral.neighborhood.ranks import Ranks, interruptible
+        from decentral.runner.driver import run_as_requested
+        from decentral.runner.resuming.checkpoint_choice import Request
         from decentral.transport import status, watchdog
 
         host.keep_freed_memory()
@@ -70,16 +72,10 @@ def run(options: Namespace) -> int:
         while experiment is None:  # ranks can die here too
             experiment = ranks.surviving(lambda: ranks.together(lambda: early or _load(options.config, options.set)))
     printer = Printer(options.quiet, experiment)  # on every rank, because any may become rank 0
+    request = Request.of_user(options.force, options.resume, options.accept_changes)
     try:
         with interruptible():
-            outcome = runner.run(
-                experiment,
-                force=options.force,
-                resume=options.resume,
-                watch=printer,
-                ranks=ranks,
-                accept_changes=options.accept_changes,
-            )
+            outcome = run_as_requested(experiment, request, printer, ranks, try_remedies=True)
     finally:
         printer.stop()
     if ranks.rank == 0:

@@ -20,6 +20,7 @@ from decentral.launcher import launched, launched_rank
 from decentral.report.reading.budget import Budget
 from decentral.report.tables.comparison import compared, priced
 from decentral.report.tables.tidy import frame_of
+from decentral.runner.running.signals import raise_for
 from decentral.storage.recorder import unwritable
 from decentral.study import grid, same_problem
 from decentral.study.tuned_study import Search, tune_study
@@ -59,6 +60,8 @@ def run_study(
 
     Raises:
         ConfigError: If the study is invalid, or pandas is not installed. A run that fails has a row with the reason.
+        KeyboardInterrupt: After Ctrl-C, once the runs have written their checkpoints.
+        SystemExit: With status 143 after SIGTERM, in the same way.
 
     Examples:
         >>> frame = decentral.run_study({
@@ -89,7 +92,7 @@ def run_study(
         plan = grid.with_stored_defaults(plan)
     exit_status, summary = _execute(plan, plan.runs, count_workers(workers), quiet, resume)
     if exit_status > 128:
-        raise KeyboardInterrupt
+        raise_for(exit_status - 128)
     if summary.comparison is None or (at, network, t_g) != (None, None, None):
         frame = frame_of(compared(priced(plan.folder, network, t_g), at=at), network)
     else:

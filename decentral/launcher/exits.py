@@ -22,6 +22,8 @@ rank: int | None = None
 """The rank of this process, while other ranks may wait for it."""
 abort: Callable[[str, int], None] | None = None
 """Prints a message, and ends all ranks at once with an exit status. Without it, a failed rank exits as Python does."""
+stopped_by = 0
+"""The signal that has stopped the last run, or 0. The runs of other ranks may still be saving."""
 _status: int | None = None
 
 
@@ -66,7 +68,8 @@ class _Hook:
         if isinstance(error, errors.LaunchError):
             _exit_refused(str(error), error.reports)
             return
-        if rank is None or not (abort or exit_status()):  # A console calls the hook too, and then goes on.
+        is_from_run = kind is KeyboardInterrupt and stopped_by
+        if rank is None or is_from_run or not (abort or exit_status()):  # A console calls the hook too, and goes on.
             self._show(kind, error, trace)
             return
         if isinstance(sys.stderr, io.StringIO):  # The hook of torch.distributed would print it only after this returns.

@@ -11,7 +11,6 @@ A rank that fails alone prints its error, notes it in run.json and aborts the jo
 from __future__ import annotations
 
 import dataclasses
-import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -29,7 +28,7 @@ from decentral.experiment import Experiment
 from decentral.experiment.from_python import as_experiment
 from decentral.experiment.schema import with_essence
 from decentral.experiment.site_files import SiteTable
-from decentral.launcher import launched
+from decentral.launcher import exits, launched
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks import tensors
@@ -48,18 +47,17 @@ from decentral.runner.resuming.checkpoint_choice import Request
 from decentral.runner.resuming.recovery import Left
 from decentral.runner.resuming.resume import RERUN, earlier_restarts
 from decentral.runner.run_folder import RunFolder, data_name
-from decentral.runner.running import termination
 from decentral.runner.running.attempt import Attempt, train
 from decentral.runner.running.ledger import Ledger
 from decentral.runner.running.result import Result
-from decentral.runner.running.signals import Interrupts
+from decentral.runner.running.signals import Interrupts, raise_for
 from decentral.runner.running.user_log import UserLog
 from decentral.state import Array
 from decentral.storage import wrong_start
 from decentral.storage.attempts import best_of
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.run_record import AttemptEntry
-from decentral.transport import watchdog
+from decentral.transport import finalization, watchdog
 from decentral.transport.exclusive import exclusively
 from decentral.transport.overhead import SETUP, Overhead
 
@@ -96,12 +94,13 @@ def run(
         accept_changes: Whether to continue a stopped or finished run although its schedule, code or data have changed.
 
     Returns:
-        The `Outcome`, also of a run that has diverged or was interrupted.
+        The `Outcome`, also of a run that has diverged.
 
     Raises:
         DecentralError: If the configuration, the data or the run folder cannot be used. All ranks raise the same error.
             Under MPI, a rank that fails alone ends all ranks with exit status 1, including those of other groups.
-        SystemExit: With status 143, if SIGTERM has stopped the previous run of this process, and this is another run.
+        KeyboardInterrupt: After Ctrl-C, on all ranks, once the checkpoint is written. `resume` continues from it.
+        SystemExit: With status 143 after SIGTERM, in the same way.
 
     Examples:
         >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
@@ -112,23 +111,22 @@ def run(
     with exclusively(ranks):
         if ranks is not None:
             ranks = Ranks.of(ranks)  # From here on, an uncaught error of one group leaves no other waiting.
-        experiment = as_experiment(experiment)
-        termination.exit_unless_continued(experiment, resume, accept_changes)
-        resume = resume or accept_changes
-        request = Request(force, resume, accept_changes, may_keep_defaults=resume and not force)
-        return run_as_requested(experiment, request, watch, ranks, try_remedies)
+        request = Request.of_user(force, resume, accept_changes)
+        outcome = run_as_requested(as_experiment(experiment), request, watch, ranks, try_remedies)
+    raise_for(outcome.signal)
+    return outcome
 
 
 def run_for_fit(experiment: Experiment, ranks: Ranks, coordinates: AnyCoordinates) -> Result:
     """Run silently and without a folder, in the coordinates that an estimator has found, for the final mean model alone.
 
-    The run may end a few rounds after its target, which saves checks.
+    The run may end a few rounds after its target, which saves checks. A signal raises as it does in `run`.
     """
-    termination.exit_unless_continued(experiment, False, False)
     with _driver(experiment, Request(), Silent(), ranks) as driver:
         driver.is_fit = True
         driver.reading = Reading(coordinates=coordinates)
         result = driver.run()
+    raise_for(driver.interrupts.signal)
     assert isinstance(result, Result)
     return result
 
@@ -136,7 +134,7 @@ def run_for_fit(experiment: Experiment, ranks: Ranks, coordinates: AnyCoordinate
 def run_as_requested(
     experiment: Experiment, request: Request, watch: Watch | None, ranks: Ranks | None, try_remedies: bool
 ) -> Outcome:
-    """Do what `run` does."""
+    """Do what `run` does, but leave a signal to the caller, who finds it in the outcome."""
     with _driver(experiment, request, watch, ranks) as driver:
         e, ranks = driver.experiment, driver.ranks
         seconds = advice.allowed_seconds() if try_remedies else 0.0
@@ -146,6 +144,9 @@ def run_as_requested(
             outcome = driver.run()
             assert isinstance(outcome, Outcome)
             status = outcome.status
+            outcome.signal = driver.interrupts.signal  # One in the last round counts too.
+            if outcome.signal:
+                seconds = 0.0
             if ranks.rank == 0:
                 _advise(driver.experiment, outcome, folder, seconds, is_alone=ranks.size == 1)
         finally:
@@ -180,11 +181,13 @@ def _driver(experiment: Experiment, request: Request, watch: Watch | None, ranks
                 )
             if request.may_keep_defaults:
                 hashed = defaults_migration.to_resume(hashed, ranks, request.accept_changes)
-        termination.exit_for_other_samples(hashed, request.accept_changes)
+        exits.stopped_by, finalization.patience = 0, None  # The script has caught an earlier signal.
         driver = Driver(hashed, ranks, watch or Silent(), request, overhead)
         yield driver
-        if driver.interrupts.signal == signal.SIGTERM:  # A signal in the last round counts too.
-            termination.note(hashed, others_have_saved=ranks.is_part and driver.interrupts.is_announced)
+        exits.stopped_by = driver.interrupts.signal
+        others_have_saved = ranks.is_part and driver.interrupts.is_announced
+        if exits.stopped_by and not others_have_saved:
+            finalization.patience = hashed.transport.timeout
 
 
 def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: float, is_alone: bool) -> None:
@@ -209,7 +212,9 @@ def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: f
 
 def _trial(experiment: Experiment, watch: Watch) -> Outcome:
     experiment = replace(experiment, record=replace(experiment.record, log=""))
-    return run_as_requested(experiment, Request(), watch, Ranks(), try_remedies=False)
+    outcome = run_as_requested(experiment, Request(), watch, Ranks(), try_remedies=False)
+    raise_for(outcome.signal)
+    return outcome
 
 
 class Driver:

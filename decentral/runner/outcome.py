@@ -106,8 +106,8 @@ class Outcome:
     Attributes:
         folder: The run folder.
         status: How the run ended. It is "finished" after the last round or early stopping, "target" if the target was reached,
-            "diverged", "interrupted", or "failed" if the folder could not be written or a task's loss was NaN for a batch.
-        why: The explanation of early stopping, of a stall, and of the status "diverged", "interrupted" or "failed".
+            "diverged", or "failed" if the folder could not be written or a task's loss was NaN for a batch.
+        why: The explanation of early stopping, of a stall, and of the status "diverged" or "failed".
         rounds: The round at which the run ended.
         row: The last row of the trace, by column name.
         x: The final models of the agents that have not crashed or been removed, one row each in the order of their ids.
@@ -116,7 +116,7 @@ class Outcome:
         record: The content of run.json, on rank 0. Its entry "attempts" lists the restarts with other step sizes.
             If the run has missed its target, `rounds`, `row`, `x` and the trace are those of its best attempt.
         again: Whether the run had ended earlier, so that this result was read from its folder.
-        signal: The number of the signal that interrupted the run, or 0.
+        signal: Always 0 in the result of `run`, which raises an exception after a signal.
         expected: The number of rounds that the step-size search expected for reducing the error by ten orders of
             magnitude. It is None if there is no such prediction, or if the result was read from the folder.
         lost: Always empty in the result of `run`. Agents that crashed or were removed are listed in `record["lost"]`.
@@ -193,8 +193,7 @@ class Outcome:
     def exit_status(self) -> int:
         """The exit status of the command line for this result.
 
-        It is 0 if the run finished or reached its target, 1 if it diverged or failed, and 128 plus the number of the
-        signal if it was interrupted.
+        It is 0 if the run finished or reached its target, and 1 if it diverged or failed.
         """
         return {"diverged": 1, "failed": 1, "interrupted": 128 + self.signal}.get(self.status, 0)
 

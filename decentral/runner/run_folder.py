@@ -405,7 +405,6 @@ class RunFolder(Sink):
             row=self._kept_row or result.row,
             x=x,
             record=record,
-            signal=result.signal,
             expected=ledger.setup.expected,
             own_folder=folder.absolute(),
         )

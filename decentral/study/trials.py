@@ -16,7 +16,6 @@ import itertools
 import json
 import math
 import os
-import signal
 import warnings
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -44,6 +43,7 @@ from decentral.report.reading.runs import Run, cost_named, flat
 from decentral.report.reading.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.report.reading.tuned import COST_GOALS
 from decentral.report.tables.comparison import priced
+from decentral.runner.running.signals import raise_for
 from decentral.storage import formats, wrong_start
 from decentral.storage.folder import Lock, busy, now
 from decentral.storage.recorder import unwritable
@@ -718,8 +718,7 @@ def ran(e: Experiment) -> Run:
             if not over(e, begun):
                 raise
             return Run.read(e.folder)
-        if outcome.signal:
-            raise KeyboardInterrupt if outcome.signal == signal.SIGINT else SystemExit(outcome.exit_status)
+        raise_for(outcome.signal)
         if outcome.status == "failed":
             raise DecentralError(outcome.why)
         return Run.read(outcome.folder)

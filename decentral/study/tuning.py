@@ -109,6 +109,8 @@ def tune(
     Raises:
         ConfigError: If an argument is invalid, or a method has nothing to tune.
         DecentralError: If every trial raises an error. Otherwise, such a trial only counts as a miss.
+        KeyboardInterrupt: After Ctrl-C, once the trials have written their checkpoints.
+        SystemExit: With status 143 after SIGTERM, in the same way.
 
     Examples:
         >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})

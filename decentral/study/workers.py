@@ -12,7 +12,6 @@ import multiprocessing
 import os
 import shutil
 import signal
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -36,6 +35,7 @@ from decentral.runner.driver import run_as_requested
 from decentral.runner.resuming.checkpoint_choice import Request
 from decentral.runner.resuming.replacement import folder_in_use, record_failure, set_aside_if_outdated
 from decentral.runner.resuming.resume import OUTDATED, done
+from decentral.runner.running.signals import raise_for
 from decentral.storage.folder import busy, now
 from decentral.storage.records import DONE, read_run_record
 
@@ -265,8 +265,7 @@ def _execute(e: Experiment, begun: str) -> None:
     except (Exception, SystemExit) as error:
         record_error(e, error, begun)
         return
-    if outcome.status == "interrupted":
-        sys.exit(outcome.exit_status)
+    raise_for(outcome.signal)
     missed = bool(e.target) and outcome.status == "finished"
     if outcome.run_record.seconds < QUICK and not missed and not outcome.again:
         for part in ("checkpoint", "tables"):

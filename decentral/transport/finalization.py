@@ -19,7 +19,7 @@ is_explicit = False
 is_watched = False
 """Whether decentral has begun to use MPI. `transport.mpi` then decides whether the exit of this rank aborts the job."""
 patience: float | None = None
-"""After SIGTERM, the seconds that this rank waits at its exit for others that may still save. 0 sets no limit."""
+"""After a signal, the seconds that this rank waits at its exit for others that may still save. 0 sets no limit."""
 
 
 class Cleanup:

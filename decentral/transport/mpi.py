@@ -118,7 +118,9 @@ def _leave() -> None:
         departures.announce()
     if finalization.is_explicit:
         return
-    if finalization.patience is not None:  # MPI_Finalize waits for the others, and the alarm ends that.
+    has_caught_ctrl_c = launcher.exits.stopped_by == signal.SIGINT and not launcher.exit_status()
+    if finalization.patience is not None and not has_caught_ctrl_c:
+        # MPI_Finalize waits for the others, and the alarm ends that.
         finalization.set_abort_status(0)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(math.ceil(finalization.patience))

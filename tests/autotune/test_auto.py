@@ -25,6 +25,7 @@ from decentral.preparation.prepare import setup
 from decentral.problems import Quadratic
 from decentral.runner import driver as runner
 from tests.cases import hood_of
+from tests.support.watching import run_or_stop
 
 pytestmark = pytest.mark.usefixtures("short_search")
 
@@ -78,7 +79,7 @@ def test_a_resumed_run_keeps_its_choice(tmp_path: Path, monkeypatch: pytest.Monk
     with monkeypatch.context() as patch:
         patch.setattr(runner, "Interrupts", lambda: interrupts)
         interrupts.signal = 15
-        stopped = runner.run(chosen)
+        stopped = run_or_stop(chosen)
     assert stopped.status == "interrupted" and 0 < stopped.rounds < 30
     ended = runner.run(chosen, resume=True)
     assert ended.record["parameters"]["compressor"] == {"name": "identity"}

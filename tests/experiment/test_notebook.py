@@ -14,6 +14,7 @@ import pytest
 import decentral
 from decentral import experiment, runner
 from decentral.errors import DecentralError, RunWarning
+from tests.support.watching import run_or_stop
 
 pytestmark = pytest.mark.core
 
@@ -210,7 +211,7 @@ def test_a_stopped_run_goes_on(data: tuple[Any, Any], monkeypatch: pytest.Monkey
         patch.setattr(
             runner.running.signals.Interrupts, "__enter__", lambda self: setattr(self, "signal", signal.SIGTERM) or self
         )
-        assert decentral.run(chosen).status == "interrupted"
+        assert run_or_stop(chosen).status == "interrupted"
     np.testing.assert_array_equal(decentral.run(chosen, resume=True).x, decentral.run(straight).x)
 
 

@@ -90,7 +90,8 @@ def test_a_wrapper_may_start_the_rank():
     assert status == 0, err
 
 
-def test_after_sigterm_every_group_saves_under_mpi4py(tmp_path):
+@pytest.mark.parametrize(("name", "expected"), [("SIGTERM", 143), ("SIGINT", 130)])
+def test_after_a_signal_every_group_saves_under_mpi4py(name, expected, tmp_path):
     script = """
 import signal, time
 from decentral.runner import Silent
@@ -104,7 +105,7 @@ class TimeLimit(Silent):
 for seed in 0, 1:
     decentral.run(JOB | dict(seed=seed, rounds=10**5, out=f"out{world.rank}"), ranks=MPI.COMM_SELF, watch=TimeLimit())
 """
-    status, _, err = mpirun(2, "-m", "mpi4py", "-c", FIT + script)
+    status, _, err = mpirun(2, "-m", "mpi4py", "-c", FIT + script.replace("SIGTERM", name))
     records = sorted(tmp_path.glob("out*/*/run.json"))
     found = [(json.loads(path.read_text())["status"], (path.parent / "checkpoint").exists()) for path in records]
-    assert status == 143 and found == [("interrupted", True)] * 2, err
+    assert status == expected and found == [("interrupted", True)] * 2, err

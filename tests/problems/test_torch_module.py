@@ -26,6 +26,7 @@ from decentral.problems import Softmax, gradient
 from decentral.problems.base import softmax
 from tests.all_cases import covering
 from tests.cases import facts_of, hood_of
+from tests.support.watching import run_or_stop
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 nn = torch.nn
@@ -394,7 +395,7 @@ def test_a_stopped_run_goes_on_where_it_was(config: Path, monkeypatch: pytest.Mo
     with monkeypatch.context() as patch:
         patch.setattr(runner.driver, "Interrupts", lambda: interrupts)
         interrupts.signal = 15
-        stopped = runner.run(chosen)
+        stopped = run_or_stop(chosen)
     assert stopped.status == "interrupted" and 0 < stopped.rounds < 30
     resumed = runner.run(chosen, resume=True)
     np.testing.assert_array_equal(resumed.x, runner.run(chosen, force=True).x)

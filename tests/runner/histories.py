@@ -10,6 +10,7 @@ from pathlib import Path
 
 import decentral
 from decentral.runner import Silent
+from tests.support.watching import run_or_stop
 
 HELPER = "SCALE = 1.5\n"
 JOB = """
@@ -242,7 +243,7 @@ def run(table, mishap=None, out="used", **flags):
     try:
         with suppress(Crash):
             experiment = decentral.parse(table | {"out": out})
-            return decentral.run(experiment, watch=observer, try_remedies=False, **flags), observer
+            return run_or_stop(experiment, watch=observer, try_remedies=False, **flags), observer
     finally:
         limit_files(None)
     return None, observer

@@ -16,6 +16,7 @@ from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.running.attempt import Attempt
 from decentral.state import rows
+from tests.support.watching import run_or_stop
 
 QUANTIZED = {"compressor": "quantize:7", "reference_step": 0.8, "local_steps": 2, "dual_step": 0.05, "relaxation": 0.5}
 STREAMING = {
@@ -131,7 +132,7 @@ def interrupt(folder, monkeypatch, method, who=None, **keys):
 
     seen = after_round(monkeypatch, 4, send_signal)
     chosen = configured(shared(folder), method, **keys)
-    stopped = decentral.run(chosen)
+    stopped = run_or_stop(chosen)
     assert seen == [True] and stopped.status == "interrupted"
     assert_like_one_process(decentral.run(chosen, resume=True), folder, method, **keys)
     return stopped.rounds

@@ -26,6 +26,7 @@ from decentral.runner.progress import Silent
 from decentral.runner.running import attempt
 from decentral.storage import checkpoint, final, npz
 from decentral.transport import mpi
+from tests.support.watching import run_or_stop
 
 D = 50_000
 ranks = Ranks.start()
@@ -69,7 +70,7 @@ def configured(name, names=("consensus", "grad_norm_sq"), saves=3, **keys):
 def stop_and_resume():
     """The latest checkpoint has a damaged part."""
     experiment = configured("resumed")
-    assert decentral.run(experiment, watch=Stop()).rounds == 6
+    assert run_or_stop(experiment, watch=Stop()).rounds == 6
     if ranks.rank == 0:
         latest = experiment.folder / "checkpoint" / "round-6.npz"
         with latest.with_name(checkpoint.Checkpoint.load(latest, check=False).parts[-1]).open("r+b") as part:
@@ -137,7 +138,7 @@ def main():
     costs.clear()
     scalar = decentral.run(configured("scalar", ["loss_agents"], saves=0))
     assert costs["Iallreduce"] == 18  # Only the first and the last heartbeat block.
-    assert decentral.run(configured("signal", saves=0), watch=Stop()).rounds == 6  # It arrives in round 5.
+    assert run_or_stop(configured("signal", saves=0), watch=Stop()).rounds == 6  # It arrives in round 5.
     with patch.object(npz, "write", side_effect=OSError(errno.ENOSPC, "full")):
         assert decentral.run(configured("full", saves=0)).status == "failed"
     if ranks.rank == 0:

@@ -27,6 +27,7 @@ from decentral.storage.models import latest_models
 from decentral.storage.records import read_arrays, read_run_record
 from tests.all_cases import repetitions
 from tests.runner.kill_points import without_repeats
+from tests.support.watching import run_or_stop
 
 ranks = Ranks.start()
 ROOT = Path.cwd()
@@ -69,7 +70,7 @@ def run(disks=USUAL, keys=KEYS, **how):
     disk = ROOT / disks[ranks.rank]
     disk.mkdir(exist_ok=True)
     with chdir(disk):
-        return decentral.run(keys, ranks=ranks, **how)
+        return run_or_stop(keys, ranks=ranks, **how)
 
 
 def once(action):

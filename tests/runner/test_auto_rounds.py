@@ -20,6 +20,7 @@ from decentral.runner.judging.target_checks import TargetChecks
 from decentral.runner.running import attempt
 from decentral.transport.liveness import local_work
 from decentral.transport.watchdog import watch
+from tests.support.watching import run_or_stop
 
 RNG = np.random.default_rng(0)
 X = RNG.normal(size=(1500, 12)) * np.geomspace(1, 0.1, 12)
@@ -193,7 +194,7 @@ def test_a_file_for_each_agent_gives_the_same_bits_on_ranks_and_after_a_resume(t
     keys = {"data": {"path": ranks.all_gather(str(tmp_path))[0] + "/{agent}.npz"}, "graph": "star:5"}
     alone = decentral.run(job(tmp_path / "alone", **keys), ranks=Ranks())
     e = job(out, **keys)
-    assert decentral.run(e, watch=Stop()).status == "interrupted"
+    assert run_or_stop(e, watch=Stop()).status == "interrupted"
     resumed = decentral.run(e, resume=True)
     assert resumed.rounds == alone.rounds and worst(alone.x) <= 1e-8
     if ranks.rank == 0:

@@ -24,6 +24,7 @@ from tests.runner import plain_loop  # noqa: E402
 from tests.runner.histories import Mishap, edited  # noqa: E402
 from tests.runner.plain_loop import AGENTS, BATCH, ROUNDS_PER_EPOCH, TABLE, PlainLoop  # noqa: E402
 from tests.support.histories import COUNT, SEED, SETTINGS, arrays  # noqa: E402
+from tests.support.watching import run_or_stop  # noqa: E402
 
 LONGEST = 60
 BEST = {"best": "test_loss"}
@@ -73,7 +74,7 @@ def short_runs(monkeypatch):
 
 def run(table, mishap, **flags):
     observer = plain_loop.CountingObserver(mishap)
-    return decentral.run(decentral.parse(table), watch=observer, try_remedies=False, **flags)
+    return run_or_stop(decentral.parse(table), watch=observer, try_remedies=False, **flags)
 
 
 @cache

@@ -15,6 +15,7 @@ from decentral.experiment.objective_migration import as_in_0_17, objective_in
 from decentral.runner import Silent
 from decentral.runner.running import attempt
 from tests.runner.kill_points import copies_before_each_change, without_repeats
+from tests.support.watching import run_or_stop
 
 pytestmark = pytest.mark.core
 FORMER = "0.16.0"
@@ -87,7 +88,7 @@ def test_an_interrupted_replacement_is_resumed(monkeypatch):
     monkeypatch.setattr(attempt, "HEARTBEAT", 0.0)
     first = decentral.run("job.toml")
     before = files(as_former(first.folder))
-    assert decentral.run("job.toml", watch=Stopping()).status == "interrupted"
+    assert run_or_stop("job.toml", watch=Stopping()).status == "interrupted"
     assert files(first.folder) == before
     with pytest.raises(ConfigError, match="continue with --resume"):
         decentral.run("job.toml")
@@ -103,7 +104,7 @@ def test_a_resumed_replacement_keeps_its_own_objective(monkeypatch):
     keys = {"problem": {"name": "logistic", "precondition": False}, "record": {"every": 1}}
     e = decentral.configure(data={"path": "rows.csv"}, graph="ring:4", rounds=20, algorithm=method, **keys)
     assert as_former(decentral.run(as_in_0_17(e)).folder) == e.folder
-    assert decentral.run(e, watch=Stopping()).status == "interrupted"
+    assert run_or_stop(e, watch=Stopping()).status == "interrupted"
     assert objective_in(decentral.run(e, resume=True).folder) == "auto"
 
 

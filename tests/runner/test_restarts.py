@@ -112,8 +112,9 @@ def test_a_signal_that_comes_as_the_steps_fail_is_not_forgotten(tmp_path, monkey
 
     monkeypatch.setattr(search, "search", lambda *args: Candidate(SWINGS, 1e5, None))
     monkeypatch.setattr(health.Cycle, "check", stuck)
-    outcome, said = heard(swinging(tmp_path))
-    assert outcome.exit_status == 143 and "restarted" not in said
+    with pytest.raises(SystemExit, match="143"):
+        heard(swinging(tmp_path))
+    assert len(json.loads((swinging(tmp_path).folder / "run.json").read_text())["attempts"]) == 1
 
 
 SWINGS = {"step_size": 1.26, "mixing_step": 0.0067, "reference_step": 0.25}

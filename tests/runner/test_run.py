@@ -27,6 +27,7 @@ from decentral.storage.folder import replaced, write_text
 from decentral.storage.recorder import bibtex, references
 from decentral.storage.records import COLUMNS
 from tests.commands import Command
+from tests.support.watching import run_or_stop
 
 pytestmark = pytest.mark.core
 
@@ -148,7 +149,7 @@ def test_stop_and_resume_is_bit_identical(
     monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     straight = runner.run(long(config, out="straight"))
     chosen = long(config)
-    stopped = runner.run(chosen, watch=Stops(100, number))
+    stopped = run_or_stop(chosen, watch=Stops(100, number))
     assert stopped.status == "interrupted" and stopped.exit_status == 128 + number
     assert 100 <= stopped.rounds <= 102
     assert "stopped by SIG" in str(record(chosen.folder)["why"])
@@ -174,7 +175,7 @@ def test_only_rounds_that_communicate_are_charged(config: Path, monkeypatch: pyt
     assert 50 < row["vectors"] < 130  # of 300 coins: misses by 5 standard deviations, the seed is fixed
     assert straight.record["cost"]["exchanges_per_round"] == row["vectors"] / 300
     chosen = long(config, **skips)
-    assert runner.run(chosen, watch=Stops(100, signal.SIGTERM)).status == "interrupted"
+    assert run_or_stop(chosen, watch=Stops(100, signal.SIGTERM)).status == "interrupted"
     assert runner.run(chosen, resume=True).row["vectors"] == row["vectors"]
 
 
@@ -186,7 +187,7 @@ def test_only_clients_that_take_part_are_charged(config: Path, monkeypatch: pyte
     straight = runner.run(long(config, out="straight", **some))
     assert straight.row["wire_bytes"] == 300 * 2 * 2 * (16 + 5 * 8) == 2 * straight.record["down_bytes"]
     chosen = long(config, **some)
-    assert runner.run(chosen, watch=Stops(100, signal.SIGTERM)).status == "interrupted"
+    assert run_or_stop(chosen, watch=Stops(100, signal.SIGTERM)).status == "interrupted"
     resumed = runner.run(chosen, resume=True)
     np.testing.assert_array_equal(resumed.x, straight.x)
     assert (
@@ -236,7 +237,7 @@ def test_clipped_entries_are_counted_across_a_stop(config: Path, monkeypatch: py
     dpdc3 = {"algorithm.name": "dpdc3", "algorithm.compressor.name": "absolute", "algorithm.scale_decay": 0.5}
     straight = runner.run(long(config, out="straight", **dpdc3))
     chosen = long(config, **dpdc3)
-    assert runner.run(chosen, watch=Stops(100, signal.SIGTERM)).status == "interrupted"
+    assert run_or_stop(chosen, watch=Stops(100, signal.SIGTERM)).status == "interrupted"
     assert runner.run(chosen, resume=True).record["saturated"] == straight.record["saturated"] > 0
 
 
@@ -289,7 +290,7 @@ def test_ranks_that_fail_together_write_one_whole_file(tmp_path: Path) -> None:
 def test_a_damaged_checkpoint_is_named(config: Path, monkeypatch: pytest.MonkeyPatch, damage: bytes) -> None:
     monkeypatch.setattr(runner.running.attempt, "HEARTBEAT", 0.0)
     chosen = long(config)
-    runner.run(chosen, watch=Stops(100, signal.SIGTERM))
+    run_or_stop(chosen, watch=Stops(100, signal.SIGTERM))
     next((chosen.folder / "checkpoint").iterdir()).write_bytes(damage)
     with pytest.raises(ConfigError, match=r"round-\d+.npz is damaged, so there is nothing to resume from. It is kept"):
         runner.run(chosen, resume=True)

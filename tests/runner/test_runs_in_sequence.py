@@ -1,23 +1,28 @@
-"""Runs that share a process: a tracker gets each as its own, and SIGTERM ends the sequence."""
+"""Runs that share a process: a tracker gets each as its own, and a signal ends the sequence."""
 
 import os
 import signal
 import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 import decentral
+from decentral.algorithms.exact_diffusion import NIDS
 from decentral.errors import RunWarning
+from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
 from decentral.runner.running import user_log
+from decentral.study import workers
 from tests.documents.examples import ROOT, blocks
 
 JOB = {"graph": "ring:4", "problem": "quadratic", "algorithm": {"name": "extra", "step_size": 0.01}, "rounds": 10}
 LOGGED = JOB | {"record": {"log": "tracking.py:log", "every": 10}}
+RAISED = {signal.SIGINT: KeyboardInterrupt, signal.SIGTERM: SystemExit}
 STUDY = """
 graph = "ring:4"
 problem = "quadratic"
@@ -33,9 +38,12 @@ def in_own_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-class Terminates(Silent):
+class Signals(Silent):
+    def __init__(self, number):
+        self.number = number
+
     def start(self, *_):
-        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(self.number)
 
 
 @pytest.mark.parametrize("decorate", [lambda function: function, contextmanager])
@@ -81,16 +89,60 @@ def test_the_recipe_for_mlflow_in_a_study():
         assert store.execute(query, ["grad_norm_sq"]).fetchall() == [("FINISHED", 2)] * 3
 
 
-@pytest.mark.parametrize("resume", [False, True])
-def test_no_other_run_starts_after_sigterm(resume):
-    stopped = decentral.run(JOB, watch=Terminates())
-    with pytest.raises(SystemExit, match="143"):
-        decentral.run(JOB | {"seed": 5}, resume=resume)
-    assert list(Path("results").glob("*/run.json")) == [stopped.folder / "run.json"]
-
-
-@pytest.mark.parametrize("rounds", [10, 20])
-def test_a_script_that_resumes_after_sigterm_goes_on(rounds):
-    decentral.run(JOB, watch=Terminates())
+@pytest.mark.core
+@pytest.mark.parametrize(("number", "error"), RAISED.items())
+@pytest.mark.parametrize("rounds", [1, 10])
+def test_a_signal_ends_a_loop_over_runs_after_the_checkpoint(number, error, rounds):
+    with pytest.raises(error) as raised:
+        for seed in range(2):
+            decentral.run(JOB | {"seed": seed, "rounds": rounds}, watch=Signals(number))
+    assert error is KeyboardInterrupt or raised.value.code == 143
+    [folder] = Path("results").glob("run-*")
+    assert list(folder.glob("checkpoint/*"))
     assert decentral.run(JOB | {"rounds": rounds}, resume=True).rounds == rounds
     assert decentral.run(JOB | {"seed": 5}).status == "finished"
+
+
+def signalling(number, process):
+    """Return the table of a method that sends a signal in its third round, once."""
+
+    class Signalling(NIDS):
+        def round(self, s, k, hood, oracle):
+            if k == 2 and not Path("sent").exists():
+                Path("sent").touch()
+                os.kill(process, number)
+                time.sleep(0.2)
+            return super().round(s, k, hood, oracle)
+
+    return {"name": Signalling, "step_size": 0.01}
+
+
+@pytest.mark.parametrize(("number", "error"), RAISED.items())
+@pytest.mark.parametrize("call", ["run_study", "tune"])
+def test_a_signal_ends_a_study_and_a_tuning(call, number, error):
+    keys = JOB | {"algorithm": signalling(number, os.getpid()), "rounds": 10**5}
+    with pytest.raises(error) as raised:
+        if call == "tune":
+            decentral.tune(decentral.configure(**keys), goal="gap", trials=2, workers=1)
+        else:
+            decentral.run_study(keys | {"study": {"seeds": 2}}, workers=1, quiet=True)
+    assert error is KeyboardInterrupt or raised.value.code == 143
+    assert len(list(Path("results").glob("**/checkpoint"))) == 1
+
+
+def test_a_signal_in_the_last_round_of_a_worker_starts_no_other_run(monkeypatch):
+    monkeypatch.setattr(Silent, "stop", lambda _: signal.raise_signal(signal.SIGTERM))
+    runs = [decentral.parse(JOB | {"seed": seed}) for seed in range(2)]
+    with pytest.raises(SystemExit, match="143"):
+        workers._work([0, 1], runs, [0], 0, "")
+    assert not runs[1].folder.exists()
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(("number", "error"), RAISED.items())
+def test_a_signal_to_one_rank_raises_on_all(number, error, tmp_path):
+    ranks = Ranks.start()
+    keys = JOB | {"graph": f"path:{ranks.size}", "rounds": 10**5, "out": ranks.all_gather(str(tmp_path))[0]}
+    with pytest.raises(error):
+        decentral.run(keys, watch=Signals(number))  # Only rank 0 calls it.
+    assert list(Path(keys["out"]).glob("*/checkpoint/*"))

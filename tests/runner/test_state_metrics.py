@@ -18,6 +18,7 @@ from tests.support import power_gossip
 from tests.support.mpirun import mpirun, ours
 from tests.support.shared_folder import shared
 from tests.support.state_metrics import UNUSUAL, named
+from tests.support.watching import run_or_stop
 
 AGENTS = 6
 ERROR = "compression_error"
@@ -167,7 +168,7 @@ def test_a_resumed_run_has_the_same_trace(method, monkeypatch):
     with monkeypatch.context() as patch:
         stop = lambda self: setattr(self, "signal", signal.SIGTERM) or self  # noqa: E731
         patch.setattr(runner.running.signals.Interrupts, "__enter__", stop)
-        assert 0 < run(method, ALL, every=1, out="stopped").rounds < 6
+        assert 0 < run_or_stop(configured(method, ALL, every=1, out="stopped"), ranks=Ranks()).rounds < 6
     resumed = decentral.run(configured(method, ALL, every=1, out="stopped"), resume=True, ranks=Ranks())
     for name in (ERROR, "everything", "models", "apart"):
         np.testing.assert_array_equal(resumed.trace[name], whole.trace[name])

@@ -16,6 +16,7 @@ from decentral.runner import Silent
 from decentral.runner.judging import target_checks
 from decentral.runner.judging.gradient_bound import GradientBound
 from decentral.runner.running import attempt
+from tests.support.watching import run_or_stop
 
 RNG = np.random.default_rng(1)
 LEVELS = RNG.choice(8, size=(2400, 5), p=0.5 ** np.arange(1, 9) / (1 - 0.5**8))
@@ -119,7 +120,7 @@ def test_a_run_that_is_resumed_among_its_checks_ends_alike(tmp_path, monkeypatch
     whole = decentral.run(job(tmp_path / "whole", target=target))
     monkeypatch.setattr(attempt, "HEARTBEAT", 0.0)
     experiment = job(tmp_path / "parts", target=target)
-    stopped = decentral.run(experiment, watch=StopAt(whole.rounds - 12))
+    stopped = run_or_stop(experiment, watch=StopAt(whole.rounds - 12))
     assert stopped.status == "interrupted"
     resumed = decentral.run(experiment, resume=True)
     assert np.array_equal(resumed.x, whole.x) and np.array_equal(resumed.trace["round"], whole.trace["round"])

@@ -7,6 +7,14 @@ from collections.abc import Callable
 from typing import Any
 
 from decentral import logs, runner
+from decentral.experiment.from_python import as_experiment
+from decentral.runner.driver import run_as_requested
+from decentral.runner.resuming.checkpoint_choice import Request
+
+
+def run_or_stop(experiment, watch=None, ranks=None, try_remedies=True, **flags) -> runner.Outcome:
+    """Run as the command does, which also gets the outcome of an interrupted run."""
+    return run_as_requested(as_experiment(experiment), Request.of_user(**flags), watch, ranks, try_remedies)
 
 
 class Watch(runner.Silent):

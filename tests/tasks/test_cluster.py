@@ -146,8 +146,10 @@ def slow():
 @pytest.mark.mpi
 def test_a_signal_in_a_slow_round_ends_the_run_after_that_round(tmp_path):
     keys = {"graph": f"path:{Ranks.start().size}", "rounds": 9, "out": shared(tmp_path)}
-    outcome = jobs.run(overrides=["algorithm.local_steps=1"], problem={"task": f"{__file__}:slow"}, **keys)
-    assert (outcome.status, outcome.rounds) == ("interrupted", 3)
+    with pytest.raises(SystemExit, match="143"):
+        jobs.run(overrides=["algorithm.local_steps=1"], problem={"task": f"{__file__}:slow"}, **keys)
+    [checkpoint] = Path(keys["out"]).glob("*/checkpoint/round-?.npz")
+    assert checkpoint.name == "round-3.npz"
 
 
 @pytest.mark.parametrize(

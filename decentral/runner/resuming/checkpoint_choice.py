@@ -58,6 +58,12 @@ class Request:
     may_keep_defaults: bool = False
     quick_seconds: float = 0.0
 
+    @classmethod
+    def of_user(cls, force: bool = False, resume: bool = False, accept_changes: bool = False) -> Request:
+        """Return the request for these arguments of `run`, or these options of the command."""
+        resume = resume or accept_changes
+        return cls(force, resume, accept_changes, may_keep_defaults=resume and not force)
+
 
 @dataclass
 class Candidate:

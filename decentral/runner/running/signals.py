@@ -77,6 +77,14 @@ class Interrupts:
             signal.raise_signal(signal.SIGTERM)
 
 
+def raise_for(number: int) -> None:
+    """Raise the exception that stands for a deferred signal, unless `number` is 0."""
+    if number == signal.SIGINT:
+        raise KeyboardInterrupt
+    if number:
+        raise SystemExit(128 + number)
+
+
 def _ignore_announcements() -> None:
     handler = signal.getsignal(signal.SIGURG)
     if isinstance(getattr(handler, "__self__", None), Interrupts):

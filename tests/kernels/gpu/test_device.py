@@ -30,6 +30,7 @@ from tests.kernels.gpu import strict
 from tests.runner import in_flight
 from tests.support.corrections import EXACT_CASES, assert_corrections_sum_to_zero
 from tests.support.device import COMPRESSORS, advance, arrays, both, experiment, on_device, quadratic, start
+from tests.support.watching import run_or_stop
 
 OTHERS = (
     {"name": "qsgd", "levels": 63},
@@ -381,7 +382,7 @@ def test_a_rank_names_who_would_send_nan(emulator, stand_in):
 
 
 def run_of(experiment, **how):
-    return decentral.run(experiment, ranks=Ranks(), **how)
+    return run_or_stop(experiment, ranks=Ranks(), **how)
 
 
 def test_a_run(cuda, tmp_path):
