@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import tempfile
 from collections.abc import Mapping
 from contextlib import ExitStack
@@ -75,10 +74,6 @@ def run(rows: Rows, keys: dict[str, Any], coordinates: AnyCoordinates, tolerance
             keys["out"] = on_each(ranks, lambda: cleanup.enter_context(_folder_for_graph()))
         experiment = on_each(ranks, lambda: _experiment(keys, rows, ranks))
         ended = run_for_fit(experiment, ranks, coordinates)
-    if ended.signal == signal.SIGINT:  # The run has caught the signal, to end on all ranks together.
-        raise KeyboardInterrupt
-    if ended.signal:
-        raise SystemExit(128 + ended.signal)
     if ended.status not in ("target", "finished") or ended.mean is None:
         k = ended.ending.round
         raise EstimatorError(f"the fit has diverged in round {k}: choose another algorithm or compressor")

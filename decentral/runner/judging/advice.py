@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-import signal
 import tempfile
 import time
 from collections.abc import Callable
@@ -268,8 +267,6 @@ class Trials(Silent):
                 cure = _cure(e, outcome, changes, self.level)
         except Exception:  # whatever a trial raises, also in the user's code, must not cost the result of the run
             return None
-        if outcome.signal:  # it was meant for the program
-            signal.raise_signal(outcome.signal)
         losses = findings.measured_losses(outcome.run_record)
         if cure and losses is not None:
             return replace(cure, agents_loss=losses.agents)
