@@ -10,6 +10,7 @@ import inspect
 import json
 import re
 import tomllib
+import unicodedata
 from annotationlib import Format
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -412,8 +413,16 @@ def _in_epochs(estimator: Any, given: Any) -> Any:
     return estimator
 
 
+NOT_IN_LABELS = ("Cc", "Zl", "Zp", "Cs")
+"""Unicode's categories of control characters and line breaks, and of surrogates, which no file can store."""
+
+
 def _checked_label(key: str, label: object) -> str:
-    if not isinstance(label, str) or not label.strip() or not label.isprintable():
+    if (
+        not isinstance(label, str)
+        or not label.strip()
+        or any(unicodedata.category(one) in NOT_IN_LABELS for one in label)
+    ):
         given = json.dumps(label, ensure_ascii=False)
         raise ConfigError(f'{key} = {given}: give one line of text between quotes, e.g. "Proposed"')
     return label.strip()
