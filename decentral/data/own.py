@@ -185,7 +185,8 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
     if isinstance(data, tuple):
         X, y = (np.asarray(part) for part in data)
     else:
-        if not hasattr(data, "__len__") or not hasattr(data, "__getitem__") or not len(data):
+        is_dataset = hasattr(data, "__len__") and hasattr(data, "__getitem__") and not isinstance(data, Mapping)
+        if not is_dataset or not len(data):
             raise DataError(
                 f"it returned {type(data).__name__}: return a Dataset with __len__ and __getitem__, or arrays (X, y) or (X, y, agent)"
             )
