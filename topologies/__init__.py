@@ -23,8 +23,8 @@ import re
 from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
-from copy import copy
-from functools import cache
+from copy import copy, deepcopy
+from functools import cache, partial
 from typing import Any
 
 from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, nearest, unknown
@@ -292,7 +292,7 @@ def _function(name: str) -> Callable[..., Any]:
 def _call(
     function: Callable[..., Any], name: str, agents: int | None, seed: int, params: dict[str, Any]
 ) -> tuple[Any, str]:
-    """Call a graph function, with `agents` and `seed` if it takes them. Return its result and the full specification."""
+    """Call a graph function, with `agents` and `seed` if they are unbound. Return its result and the full specification."""
     # networkx wraps its functions and adds parameters for its backends
     original = getattr(function, "orig_func", function)
     accepted = inspect.signature(original, annotation_format=Format.FORWARDREF).parameters
@@ -303,10 +303,13 @@ def _call(
             takes = f"it takes {', '.join(own) or 'none'}{nearest(key, own)}"
             raise GraphError(f'unknown parameter "{key}" of topology "{name}"; {takes}')
     values = dict(params)
-    size = next((key for key in ("agents", "n") if key in accepted and key not in params), None)
+    open_keys = accepted.keys() - params.keys()
+    if isinstance(function, partial):
+        open_keys -= function.keywords.keys()
+    size = next((key for key in ("agents", "n") if key in open_keys), None)
     if size and agents is not None:
         values[size] = agents
-    if "seed" in accepted:
+    if "seed" in open_keys:
         values["seed"] = seed
     for key, parameter in accepted.items():
         variadic = parameter.kind in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL)
@@ -316,7 +319,7 @@ def _call(
     if agents is not None:
         shown.insert(0, str(agents))
     try:
-        graph = function(**values)
+        graph = function(**deepcopy(values))
     except GraphError:
         raise
     except Exception as error:  # a user-defined function may raise anything

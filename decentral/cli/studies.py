@@ -12,9 +12,8 @@ from decentral import host
 from decentral.cli import tables
 from decentral.cli.printing import Printer
 from decentral.errors import ConfigError, need
-from decentral.experiment.code_objects import with_names
 from decentral.experiment.from_python import graph_table, tables_of
-from decentral.experiment.parsing import as_plain_data
+from decentral.experiment.python_values import plain
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
 from decentral.report.reading.budget import Budget
@@ -103,7 +102,7 @@ def run_study(
 
 def _from_mapping(content: Mapping[str, Any]) -> grid.Study:
     """Build a study from Python values. Graph objects and arrays are saved to files."""
-    keys = with_names(dict(content))
+    keys = plain(content, keeps_objects=True)
     study = keys.pop("study", None)
     if not isinstance(study, Mapping):
         raise ConfigError('the dictionary needs a key "study", e.g. {"vary": {"graph": ["ring:8", "star:8"]}}')
@@ -114,7 +113,7 @@ def _from_mapping(content: Mapping[str, Any]) -> grid.Study:
     if isinstance(study.get("cases"), list) and all(isinstance(case, dict) for case in study["cases"]):
         study["cases"] = [_with_files(case, keys, is_varied=False) for case in study["cases"]]
     base, overrides = tables_of(keys)
-    return grid.from_tables(as_plain_data(base | {"study": study}), overrides, Path("study"))
+    return grid.from_tables(plain(base | {"study": study}), overrides, Path("study"))
 
 
 def _with_files(table: dict[str, Any], keys: dict[str, Any], is_varied: bool) -> dict[str, Any]:

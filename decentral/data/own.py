@@ -17,6 +17,7 @@ import inspect
 from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from copy import deepcopy
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -56,7 +57,7 @@ def own(
         raise DataError(f"data.regression = {regression!r}: give true or false")
     function = call_seeded(seed, lambda: own_function(name, what))
     try:
-        arguments = _of_the_run(function, agents, seed) | params
+        arguments = _of_the_run(function, agents, seed) | deepcopy(params)
         sets, owner = call_seeded(seed, lambda: _sets(function(**arguments), on_demand))
     except DataError as error:
         raise DataError(f"{what}: {error}") from None

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import dataclasses
 import os
+from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NoReturn
 
-import numpy as np
 from msgspec.structs import replace
 
 from decentral.algorithms import build
@@ -26,12 +26,12 @@ from decentral.data import masks, sample_weights
 from decentral.data.arrays import as_array
 from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
 from decentral.errors import ConfigError, unknown_key
-from decentral.experiment.code_objects import with_names
 from decentral.experiment.data_objects import ARRAYS, table_of_data
 from decentral.experiment.graph_objects import table_of_graph
 from decentral.experiment.object_files import write_once
-from decentral.experiment.parsing import Override, as_plain_data, homes, load, parse
+from decentral.experiment.parsing import Override, homes, load, parse
 from decentral.experiment.paths import expanded, with_expanded_paths
+from decentral.experiment.python_values import plain
 from decentral.experiment.schema import BENCHMARK, TOP_KEYS, Experiment, Top
 from decentral.networks.losses import LOSSES
 from decentral.networks.task import Task
@@ -77,6 +77,7 @@ def configure(**keys: Any) -> Experiment:
     """
     if "study" in keys:
         raise ConfigError("configure builds one experiment: give a table with the key study to decentral.run_study")
+    keys = plain(keys, keeps_objects=True)
     experiment = parse(*tables_of(keys))
     if is_per_rank(experiment.data):
         data = _merged(keys).get("data", {})
@@ -88,11 +89,11 @@ def configure(**keys: Any) -> Experiment:
     return experiment
 
 
-def as_experiment(given: Experiment | str | os.PathLike[str] | dict[str, Any]) -> Experiment:
+def as_experiment(given: Experiment | str | os.PathLike[str] | Mapping[str, Any]) -> Experiment:
     """Return the experiment of a configuration file, or of the arguments of `configure`."""
     if isinstance(given, Experiment):
         return given
-    if isinstance(given, dict):
+    if isinstance(given, Mapping):
         return configure(**given)
     if isinstance(given, str | os.PathLike):
         return load(Path(given))
@@ -112,8 +113,10 @@ def _merged(keys: dict[str, Any]) -> dict[str, Any]:
 
 
 def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
-    """Return the arguments of `configure` as the tables of a configuration file, and overrides for the deeper keys."""
-    keys = with_names(keys)
+    """Return the arguments of `configure` as the tables of a configuration file, and overrides for the deeper keys.
+
+    `keys` must come from `plain`.
+    """
     table = _merged(keys)
     out = _out(keys)
     for key in ("algorithm", "problem", "data"):
@@ -148,7 +151,7 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
                 values = f"in {short[key][0]} ({home[key]!r}) and at the top level ({table[key]!r})"
                 raise ConfigError(f"{key} is given twice: {values}")
             home[key] = table.pop(key)
-    return _plain(table), [(key, _plain(value)) for key, value in keys.items() if key.count(".") > 1]
+    return table, [(key, value) for key, value in keys.items() if key.count(".") > 1]
 
 
 def _passes_floats(table: dict[str, Any]) -> bool:
@@ -179,7 +182,7 @@ def _name_task(table: dict[str, Any]) -> None:
     if "task" in table:
         table["problem"] = table.get("problem", {}) | {"task": table.pop("task")}
     if isinstance(table.get("problem"), dict):
-        table["problem"] = as_plain_data(_plain(table["problem"]))
+        table["problem"] = plain(table["problem"], "problem")
 
 
 def _refuse(key: str, table: dict[str, Any], known: set[str]) -> NoReturn:
@@ -199,15 +202,6 @@ def _table(key: str, value: Any) -> dict[str, Any]:
     if isinstance(value, list | tuple):
         return dict(zip(ARRAYS, value, strict=False))
     return {"topology" if key == "graph" else "name": value}
-
-
-def _plain(value: Any) -> Any:
-    """Convert NumPy scalars to Python values, also inside tables and lists."""
-    if isinstance(value, dict):
-        return {key: _plain(inner) for key, inner in value.items()}
-    if isinstance(value, list | tuple):
-        return [_plain(inner) for inner in value]
-    return value.item() if isinstance(value, np.generic) else value
 
 
 def _save_start(x: Array, out: Path) -> str:

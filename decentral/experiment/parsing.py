@@ -17,24 +17,21 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, estimators, logs, problems
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
-from decentral.errors import MAX_DIGITS, ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
+from decentral.errors import ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
 from decentral.experiment import auto_rounds, factors, objective_migration, own_data, written
-from decentral.experiment.code_objects import with_names
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
+from decentral.experiment.python_values import TOO_DEEP, plain
 from decentral.experiment.schema import TABLES, TOP_KEYS, Experiment, Fault, TopKeys, toml_values
 from decentral.kernels import devices
 from decentral.kinds import kind_of
-from decentral.networks import task_loading
-from decentral.networks.task import Task
 from decentral.registry import construct, named
 from decentral.registry.first_keys import drop_new_defaults
 from decentral.storage.records import read_run_record
@@ -44,8 +41,6 @@ log = logs.Logger(__name__)
 
 Override = str | tuple[str, Any]
 """Either "a.b=value", where the value is TOML or a bare string and an empty one removes the key, or (path, value)."""
-MAX_DEPTH = 100
-TOO_DEEP = f"nests lists or tables too deeply: at most {MAX_DEPTH} levels are allowed"
 
 
 def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | None = None) -> Experiment:
@@ -137,25 +132,7 @@ def read(path: str | Path) -> dict[str, Any]:
         raise ConfigError(f"{path} is not valid TOML: {error}{_cause(text, str(error))}") from None
     except RecursionError:
         raise ConfigError(f"{path} {TOO_DEEP}") from None
-    check_limits(table, str(path))
-    return table
-
-
-def check_limits(value: Any, what: str, depth: int = 0) -> None:
-    """Refuse lists and tables that are nested too deeply for the recursive code that copies, hashes and writes them.
-
-    Also refuse integers that are too large to compute with.
-    """
-    if isinstance(value, int) and abs(value) >= 10**MAX_DIGITS:
-        raise ConfigError(f"{what} has a number of more than {MAX_DIGITS} digits")
-    if isinstance(value, Mapping):
-        value = list(value.values())
-    if not isinstance(value, list | tuple):
-        return
-    if depth > MAX_DEPTH:
-        raise ConfigError(f"{what} {TOO_DEEP}")
-    for inner in value:
-        check_limits(inner, what, depth + 1)
+    return dict(plain(table, what=str(path)))
 
 
 SLIPS = {
@@ -205,7 +182,7 @@ def parse(
     Raises:
         ConfigError: If a key or value is invalid.
     """
-    content = as_plain_data(table)
+    content = plain(table)
     for section, key in SHORT.items():
         if isinstance(content.get(section), str):
             content[section] = {key: content[section]}
@@ -257,21 +234,6 @@ def parse(
         for message in messages:
             log.info(message)
     return experiment
-
-
-def as_plain_data(table: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a deep copy that has only values which a configuration file can hold."""
-    check_limits(table, "the configuration")
-    return dict(json.loads(json.dumps(with_names(dict(table)), default=_as_json)))
-
-
-def _as_json(value: Any) -> Any:
-    """Return an array as a list, a Task as its name, and anything else, such as a date, as text."""
-    if isinstance(value, np.ndarray):
-        return value.tolist()
-    if isinstance(value, Task):
-        return task_loading.register(value)
-    return str(value)
 
 
 def _check_top_level(content: dict[str, Any]) -> None:
@@ -461,12 +423,10 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
     """
     given: list[str] = []
     dropped: set[str] = set()
-    pairs = [
-        _split_override(one) if isinstance(one, str) else (one[0], with_names(one[1], one[0])) for one in overrides
-    ]
+    split = [_split_override(one) if isinstance(one, str) else one for one in overrides]
+    pairs = [(path, plain(value, path, what=f"the override of {path[:40]}")) for path, value in split]
     for path, value in pairs:
         keys, table = path.split("."), content
-        check_limits([value], f"the override of {path[:40]}", len(keys) - 1)
         for key in keys[:-1]:
             inner = table.setdefault(key, {})
             if isinstance(inner, str):  # `estimator = "saga"` is short for a table with a name
@@ -492,13 +452,7 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
             listed = ", ".join(f"{name} = {json.dumps(v, ensure_ascii=False)}" for name, v in stale.items())
             yield f"{path} = {value} drops these keys of the file: {listed}"
         given.append(path)
-        table[key] = _copied_tables(value)  # A later override must not change a table that a study uses again.
-
-
-def _copied_tables(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _copied_tables(inner) for key, inner in value.items()}
-    return value
+        table[key] = value
 
 
 def _split_override(override: str) -> tuple[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from copy import deepcopy
 from hashlib import sha256
 from typing import Any
 
@@ -19,7 +20,7 @@ def build_module(name: str, sizes: Sequence[int], params: dict[str, Any], seed: 
     """Call the model function with the numbers of features and outputs. Raises ConfigError."""
     make = call_seeded(seed, lambda: function_of(name, "model"))
     try:
-        module = call_seeded(seed, lambda: make(*sizes, **params))
+        module = call_seeded(seed, lambda: make(*sizes, **deepcopy(params)))
     except Exception as error:  # User code may raise anything.
         raise ConfigError(f'problem.model = "{name}" failed: {in_words(error)}') from error
     if not isinstance(module, nn.Module):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any
 
 from decentral import host, kernels
@@ -54,7 +55,7 @@ def load_task(e: Configuration) -> Task:
         make = own_function(name, what)
     # An import draws only the first time, so it must not shift these draws. Rounding depends on the number of threads.
     with seeded(seed, gpu), host.torch_threads(1), users_code(what):
-        task = make(**table["params"])
+        task = make(**deepcopy(table["params"]))
     if not isinstance(task, Task):
         raise ConfigError(f"{what} returned a {type(task).__name__}: return a decentral.torch.Task")
     _initialize_lazy_layers(task, seed, has_workers=table["workers"] > 0)

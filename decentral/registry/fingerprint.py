@@ -42,16 +42,22 @@ class Fingerprint(NamedTuple):
     Attributes:
         whole: That of its code and values.
         code: That of its code alone, which all ranks share even if it reads the number of the rank.
+        unseen: The parts that cannot be pickled, of which the digests cover only the type.
     """
 
     whole: str
     code: str
+    unseen: list[Any]
+
+    def matches(self, other: Fingerprint) -> bool:
+        """Whether the two objects are known to be alike."""
+        return self.whole == other.whole and list(map(id, self.unseen)) == list(map(id, other.unseen))
 
 
 def fingerprint(value: Any) -> Fingerprint:
     walk = _Walk()
     walk.add(value)
-    return Fingerprint(walk.whole.hexdigest(), sha256(b"".join(sorted(walk.codes))).hexdigest())
+    return Fingerprint(walk.whole.hexdigest(), sha256(b"".join(sorted(walk.codes))).hexdigest(), walk.unseen)
 
 
 @cache
@@ -97,6 +103,7 @@ class _Walk:
     def __init__(self) -> None:
         self.whole = sha256()
         self.codes: set[bytes] = set()
+        self.unseen: list[Any] = []
         self._enclosing: list[int] = []
         self._finished: dict[int, tuple[Any, int]] = {}
 
@@ -109,10 +116,12 @@ class _Walk:
             self._write(f"number {self._finished[id(value)][1]}")
         else:
             self._enclosing.append(id(value))
-            with suppress(Exception):  # An object may refuse to show its state in any way. Its type then stands for it.
+            try:
                 self._write(type(value).__name__)
                 for part in self._parts(value):
                     self.add(part)
+            except Exception:  # An object may refuse to show its state in any way. Its type then stands for it.
+                self.unseen.append(value)
             self._write("end")
             self._enclosing.pop()
             if not isinstance(value, tuple | frozenset | CodeType):  # Python may or may not share equal constants.

@@ -11,16 +11,24 @@ from types import SimpleNamespace
 from typing import Any
 
 from decentral.errors import ConfigError
-from decentral.registry.fingerprint import fingerprint
+from decentral.registry.fingerprint import Fingerprint, fingerprint
 
 DIGITS = 12
 PREFIX = re.compile(rf"\bobject-[0-9a-f]{{{DIGITS}}}:")
 _modules: dict[str, SimpleNamespace] = {}
+_fingerprints: dict[int, Fingerprint] = {}
 
 
 def register(value: Any) -> str:
-    """Return the name of a class or callable. It changes with the code, and with the values that the code reads."""
-    module = f"object-{fingerprint(value).whole[:DIGITS]}"
+    """Return the name of a class or callable. It changes with the code, and with the values that the code reads.
+
+    Objects that differ only in what their digest cannot see, such as a connection to a database, get consecutive names.
+    """
+    found = fingerprint(value)
+    number = int(found.whole[:DIGITS], 16)
+    while not _fingerprints.setdefault(number, found).matches(found):
+        number += 1
+    module = f"object-{number:0{DIGITS}x}"
     name = own_name(value)
     setattr(_modules.setdefault(module, SimpleNamespace()), name, value)
     return f"{module}:{name}"

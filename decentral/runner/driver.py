@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -68,7 +68,7 @@ log = logs.Logger(__name__)
 
 
 def run(
-    experiment: Experiment | str | Path | dict[str, Any],
+    experiment: Experiment | str | Path | Mapping[str, Any],
     *,
     force: bool = False,
     resume: bool = False,
@@ -82,7 +82,7 @@ def run(
     If step sizes on "auto" diverge or stall, the run restarts with others; ``outcome.record["attempts"]`` lists each attempt.
 
     Args:
-        experiment: An `Experiment`, the path of a configuration file, or a dictionary of the keyword arguments of `configure`.
+        experiment: An `Experiment`, the path of a configuration file, or a mapping with the keyword arguments of `configure`.
         force: Whether to run again although the folder holds a result.
         resume: Whether to continue from the latest checkpoint, and to keep a result that another version has computed.
         watch: An object that receives progress and messages. Without it, warnings are issued as `RunWarning`.

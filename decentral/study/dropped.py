@@ -10,7 +10,8 @@ from typing import Any
 from decentral import algorithms
 from decentral.experiment import Experiment
 from decentral.experiment.factors import FACTORS
-from decentral.experiment.parsing import as_plain_data, override
+from decentral.experiment.parsing import override
+from decentral.experiment.python_values import plain
 from decentral.report.reading.runs import flat
 
 
@@ -40,8 +41,8 @@ def dropped_keys(
         taken: Those of them that its method and compressor have.
         experiment: The configuration of the run.
     """
-    tables = as_plain_data(shared)
-    list(override(tables, as_plain_data(taken).items()))
+    tables = plain(shared)
+    list(override(tables, taken.items()))
     remaining = flat(tables)
     lost = {key: value for key, value in flat(shared).items() if not _is_set(key, remaining)}
     lost |= {key: value for key, value in given.items() if key not in taken}

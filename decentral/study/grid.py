@@ -39,8 +39,9 @@ from decentral.errors import ConfigError, DecentralError, import_failure, neares
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.factors import FACTORS
 from decentral.experiment.graphs import topologies
-from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read, written_table
+from decentral.experiment.parsing import SHORT, Override, override, read, written_table
 from decentral.experiment.paths import expanded, with_expanded_paths
+from decentral.experiment.python_values import plain
 from decentral.experiment.remedy import short_name
 from decentral.experiment.samples import with_samples
 from decentral.experiment.written import COMPUTED, as_tuned, dotted, origin_of
@@ -273,7 +274,7 @@ def _key_of(one: Override) -> str:
 
 def _shared_tables(base: Mapping[str, Any], overrides: Sequence[Override]) -> dict[str, Any]:
     """Return the tables that are meant for all runs, as they were written, without defaults."""
-    tables = as_plain_data(base)
+    tables = plain(base)
     for section, key in SHORT.items():
         if isinstance(tables.get(section), str):
             tables[section] = {key: tables[section]}

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from decentral.experiment import Experiment
 from decentral.experiment.factors import is_sweepable
-from decentral.experiment.parsing import as_plain_data
 from decentral.roles import flat
 
 NAMING = ("name", "algorithm.label", "graph.label", "tuned")
@@ -24,7 +23,7 @@ def swept_keys(combinations: Iterable[Mapping[str, Any]]) -> list[str]:
     """
     alike: dict[str, list[dict[str, Any]]] = {}
     for combination in combinations:
-        settings = flat(as_plain_data(combination))
+        settings = flat(combination)
         steps = {key: value for key, value in settings.items() if _is_step_size(key)}
         others = {key: value for key, value in settings.items() if key not in steps and key not in NAMING}
         alike.setdefault(json.dumps(others, sort_keys=True), []).append(steps)
@@ -37,7 +36,7 @@ def swept_keys(combinations: Iterable[Mapping[str, Any]]) -> list[str]:
 
 def override(swept: list[str], shared: Mapping[str, Any], combination: Mapping[str, Any]) -> list[tuple[str, Any]]:
     """Return the key `sweep` for a run that sets one of the swept keys. Another, such as a baseline, is an ordinary run."""
-    given = flat(as_plain_data(shared)).keys() | flat(as_plain_data(combination)).keys()
+    given = flat(shared).keys() | flat(combination).keys()
     if "sweep" in given or not any(f"algorithm.{key}" in given for key in swept):
         return []
     return [("sweep", swept)]

@@ -20,7 +20,7 @@ from msgspec import Struct
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError, unknown
 from decentral.experiment import Experiment
-from decentral.experiment.code_objects import with_names
+from decentral.experiment.python_values import plain
 from decentral.launcher import launched
 from decentral.logs import byte_text, number
 from decentral.metrics.names import METRICS, TEST_GROUPS
@@ -118,7 +118,7 @@ def tune(
         >>> decentral.run(extra.tuned).status
         'target'
     """
-    names = dict.fromkeys(with_names(list(methods)) or [experiment.algorithm["name"]])
+    names = dict.fromkeys(plain(list(methods), "algorithm") or [experiment.algorithm["name"]])
     cases = [(experiment, name) for name in names]
     search = Search(trials, goal, vary, samples_per_round, (network, t_g), resume)
     tunings, workers = prepare(cases, search, workers, join)
