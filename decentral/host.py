@@ -6,6 +6,7 @@ import ctypes
 import math
 import os
 import sys
+import threading
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -138,6 +139,37 @@ def map_large_arrays(model_bytes: int) -> None:
         libc.mallopt(M_MMAP_MAX, 1 << 16)
         libc.mallopt(M_MMAP_THRESHOLD, min(model_bytes, LARGEST_THRESHOLD))
         libc.mallopt(M_TRIM_THRESHOLD, 2 * LARGEST_THRESHOLD)
+
+
+_process_state = threading.RLock()
+
+
+def one_thread_at_a_time() -> threading.RLock:
+    """Return the lock of what all threads share: the global generators, and the thread limits of BLAS and PyTorch."""
+    return _process_state
+
+
+def _renew_lock() -> None:
+    """A fork lacks the thread that may hold the lock."""
+    global _process_state
+    _process_state = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
+
+
+@contextmanager
+def allowing_children() -> Iterator[None]:
+    """Let this process start others even if it is a daemon, as the workers of a `multiprocessing.Pool` are."""
+    library = sys.modules.get("multiprocessing")
+    if library is None or not library.current_process().daemon:
+        yield
+        return
+    library.current_process().daemon = False
+    try:
+        yield
+    finally:
+        library.current_process().daemon = True
 
 
 @contextmanager

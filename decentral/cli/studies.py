@@ -96,7 +96,7 @@ def run_study(
         frame = frame_of(compared(priced(plan.folder, network, t_g), at=at), network)
     else:
         frame = frame_of(summary.comparison, network, summary.columns)
-    frame.attrs["folder"] = str(plan.folder)
+    frame.attrs["folder"] = str(plan.folder.absolute())
     return frame
 
 
@@ -187,8 +187,8 @@ def _execute(
 ) -> tuple[int, grid.Summary]:
     """Do what `execute` does. On rank 0, also return the summary of the stored runs."""
     rank, size = launched_rank(), max(1, launched())
-    experiments = [run.experiment for run in plan.runs]
-    same_problem.check_functions(experiments)
+    same_problem.check_functions([run.experiment for run in plan.runs])
+    experiments = [run.experiment for run in runs]
     printer = Printer(quiet or rank > 0)
     try:
         plan.folder.mkdir(parents=True, exist_ok=True)
@@ -196,12 +196,12 @@ def _execute(
     except OSError as error:
         raise ConfigError(f"{unwritable(plan.folder, error)}. Set out to a writable folder") from None
     try:
-        signal, ended = work_off([run.experiment for run in runs], workers, (rank, size), printer.runs, resume)
+        signal, ended = work_off(experiments, workers, (rank, size), printer.runs, resume)
     finally:
         printer.stop()
     summary = grid.Summary()
     if rank == 0:
-        same_problem.check_records(experiments)
+        same_problem.check_records(experiments)  # Those of other jobs may yet be repeated.
         try:
             summary = grid.summary(plan)
         except OSError as error:

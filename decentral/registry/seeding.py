@@ -10,11 +10,13 @@ from typing import Any
 
 import numpy as np
 
+from decentral import host
+
 
 @contextmanager
 def seeded(seed: int, device: Any = None) -> Iterator[None]:
     """Seed Python, NumPy and, if it is imported, PyTorch on the CPU and on this device. Restore them afterwards."""
-    with ExitStack() as restore:
+    with host.one_thread_at_a_time(), ExitStack() as restore:
         restore.callback(random.setstate, random.getstate())
         restore.callback(np.random.set_state, np.random.get_state())  # noqa: NPY002
         random.seed(seed)
@@ -29,7 +31,7 @@ def torch_seeded(seed: int, device: Any) -> Iterator[None]:
     """Seed only PyTorch, which must be imported, on the CPU and on this device. Restore it afterwards."""
     torch = sys.modules["torch"]
     gpus = [device.index] if device is not None and device.type == "cuda" else []
-    with torch.random.fork_rng(devices=gpus):
+    with host.one_thread_at_a_time(), torch.random.fork_rng(devices=gpus):
         torch.default_generator.manual_seed(seed)  # torch.manual_seed would reseed all GPUs.
         for index in gpus:
             torch.cuda.default_generators[index].manual_seed(seed)

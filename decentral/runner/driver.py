@@ -164,13 +164,16 @@ def _driver(experiment: Experiment, request: Request, watch: Watch | None, ranks
     """Yield the driver of a run, once the ranks have met and agree on its digest. COLLECTIVE."""
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
     # Each attempt repeats the set-up, and so its messages.
-    with logs.listening(logs.without_repeats(listener)), tensors.restoring_stream():
+    with logs.listening(logs.without_repeats(listener)), tensors.restoring_stream(), ExitStack() as held:
         if launched() > 1:
             watchdog.watch.limit = experiment.transport.timeout
         if ranks is None:
             ranks = Ranks.of(None)
         elif ranks.comm is not None:
             ranks.comm.watch.limit = experiment.transport.timeout
+        if ranks.size == 1:  # Otherwise two ranks might wait for each other's threads.
+            held.enter_context(host.one_thread_at_a_time())
+        held.enter_context(host.allowing_children())  # such as the workers of a DataLoader
         ranks.meet()
         hashed = None
         overhead = Overhead({})

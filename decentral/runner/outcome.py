@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
@@ -104,7 +105,7 @@ class Outcome:
     """The result of `run`.
 
     Attributes:
-        folder: The run folder.
+        folder: The run folder, as the configuration names it. After a change of the working directory, the path is absolute.
         status: How the run ended. It is "finished" after the last round or early stopping, "target" if the target was reached,
             "diverged", or "failed" if the folder could not be written or a task's loss was NaN for a batch.
         why: The explanation of early stopping, of a stall, and of the status "diverged" or "failed".
@@ -224,4 +225,22 @@ class Outcome:
         return {name: column for name, column in columns.items() if not np.isnan(column).all()}
 
 
+class FixedFolder:
+    """The descriptor of `Outcome.folder`, which names the same folder from any working directory."""
+
+    def __get__(self, outcome: Any, owner: type | None = None) -> Any:
+        if outcome is None:
+            return self
+        given = vars(outcome)["folder"]
+        absolute = vars(outcome).get("_absolute_folder", given)
+        with suppress(FileNotFoundError):  # The working directory may be gone.
+            if Path(given).absolute() == absolute:
+                return given
+        return absolute
+
+    def __set__(self, outcome: Any, folder: Path) -> None:
+        vars(outcome).update(folder=folder, _absolute_folder=Path(folder).absolute())
+
+
+Outcome.folder = FixedFolder()  # type: ignore[assignment]
 Outcome.x = ReadOnFirstUse()  # type: ignore[assignment]

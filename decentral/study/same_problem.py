@@ -3,32 +3,29 @@
 from __future__ import annotations
 
 import json
-import multiprocessing
-from collections import Counter
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 
-from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.preparation import inputs
 from decentral.registry import objects
 from decentral.storage.records import read_run_record
+from decentral.study.workers import in_child
 
 
 def check_functions(runs: Sequence[Experiment]) -> None:
-    """Before any run, call each function twice with one seed. A child does it, because a user's code may not survive a fork."""
-    runs_of_seed = Counter(e.seed for e in runs)
+    """Before any run, call each function twice with one seed. A worker calls it after any number of other runs."""
     examples: dict[str, Experiment] = {}
     for e in runs:
-        if runs_of_seed[e.seed] > 1 and inputs.references(e).keys() & inputs.RESULTS.keys():
-            examples.setdefault(json.dumps([e.data.get("name"), e.data.get("params"), e.graph.topology]), e)
+        if inputs.references(e).keys() & inputs.RESULTS.keys():
+            examples.setdefault(
+                json.dumps([e.data.get("name"), e.data.get("params"), e.graph.topology, e.graph.params]), e
+            )
     for e in examples.values():
         first = second = {}
-        # If the function fails, the runs record that.
-        with suppress(Exception, SystemExit), ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
-            first, second = child.map(_digests, [e, e])
+        with suppress(Exception, SystemExit):  # If the function fails, the runs record that.
+            first, second = in_child(inputs.of_functions, [e, e])
         _compare(e, first, second)
 
 
@@ -42,11 +39,6 @@ def check_records(runs: Sequence[Experiment]) -> None:
         is_comparable = not (record.other_version or record.changes or record.lost)
         if is_comparable and record.inputs.digests:
             _compare(e, first.setdefault(e.setting, record.inputs.digests), record.inputs.digests)
-
-
-def _digests(e: Experiment) -> dict[str, str]:
-    with logs.listening(mute=True):
-        return inputs.of_functions(e)
 
 
 def _compare(e: Experiment, first: Mapping[str, str], second: Mapping[str, str]) -> None:

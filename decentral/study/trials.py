@@ -213,7 +213,7 @@ class Tuning:
             lock.take(math.inf)
             turn = Turn(self.folder / ".locks" / "journal")
             self._repair_journal(turn)
-            journal = self.optuna.storages.journal.JournalFileBackend(str(self.folder / "journal.log"), turn)
+            journal = self.optuna.storages.journal.JournalFileBackend(str(self.folder.absolute() / "journal.log"), turn)
             storage = self.optuna.storages.JournalStorage(journal)
             self.study = self.optuna.create_study(storage=storage, study_name=self.key, load_if_exists=True)
             while inputs.changed(self.base, RunRecord.of(self.study.user_attrs.get("start", {}))):

@@ -29,7 +29,7 @@ from decentral.report.reading.runs import TUNED, Run, cost_in_words, is_of_task
 from decentral.report.reading.targets import direction_notes
 from decentral.report.reading.tuned import COST_GOALS
 from decentral.storage.folder import write_text
-from decentral.study import stored_work
+from decentral.study import same_problem, stored_work
 from decentral.study.complete_runs import CompleteRuns
 from decentral.study.grid import MOST_RUNS, TUNED_KEYS, tuned_case
 from decentral.study.trials import (
@@ -122,6 +122,7 @@ def tune(
     cases = [(experiment, name) for name in names]
     search = Search(trials, goal, vary, samples_per_round, (network, t_g), resume)
     tunings, workers = prepare(cases, search, workers, join)
+    same_problem.check_functions([experiment])
     for tuning in tunings:
         tuning.open()
     run_trials(tunings, workers, join, printer)

@@ -127,15 +127,21 @@ def work_off(
 
 
 def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
-    """Set aside the stored runs that must be repeated. A child does it, because a user's code may not survive a fork."""
+    """Set aside the stored runs that must be repeated."""
     stored = [e for e in runs if done(e) or _is_of_other_version(e.folder)]
     if not stored:
         return
-    with logs.listening(mute=True), ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
-        reasons = Counter(filter(None, child.map(partial(set_aside_if_outdated, resume=resume), stored)))
+    reasons = Counter(filter(None, in_child(partial(set_aside_if_outdated, resume=resume), stored)))
     for why, count in reasons.items():
         place = Path(runs[0].out) / OUTDATED
         log.warning(f"{why}, so the study repeats {counted(count, 'run')}. Earlier results move to {place}")
+
+
+def in_child[T](function: Callable[[Experiment], T], runs: Sequence[Experiment]) -> list[T]:
+    """Apply a function silently in another process. This one forks the workers, which a user's code may not survive."""
+    context = multiprocessing.get_context("fork")
+    with logs.listening(mute=True), host.allowing_children(), ProcessPoolExecutor(1, context) as child:
+        return list(child.map(function, runs))
 
 
 def _is_of_other_version(folder: Path) -> bool:
@@ -207,8 +213,8 @@ def worker(work: Callable[..., None], *arguments: Any, place: tuple[int, int] = 
 
     `place` has the arguments of `take_turn`. CUDA does not work in the fork of a process that has used it.
     """
-    process = multiprocessing.get_context("fork").Process(target=_worker_main, args=(work, arguments))
-    with take_turn(*place):
+    with take_turn(*place), host.allowing_children():
+        process = multiprocessing.get_context("fork").Process(target=_worker_main, args=(work, arguments))
         process.start()
     return process
 
