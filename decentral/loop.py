@@ -256,6 +256,7 @@ def rounds(
     adapt(oracle, method)
     gradients = for_method(oracle, method, hood)
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
+    hood.keeps_replicas = any(kind in ("known", "arcs") for _, kind, _ in rows(state))
     if block:
         history = extrapolation.empty_history(state)
         state = extrapolation.with_history(state, history)
@@ -304,7 +305,7 @@ def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:
 def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Oracle) -> Callable[[Any], None]:
     """Return a function that restores the state and the gradient counts of sleeping agents, which a round updates too."""
     hood.settle()
-    masks = {"agents": asleep}
+    masks = {"agents": asleep} | hood.idle
     if any(kind == "samples" for _, kind, _ in rows(state)):
         masks["samples"] = np.repeat(asleep, oracle.problem.sizes)
     sleeping = {kind: hood.give(np.flatnonzero(mask)) for kind, mask in masks.items()}

@@ -53,6 +53,7 @@ class Layout:
         sending: The number of messages that the local agents send in an exchange, including lost ones.
         sending_arcs: Their arcs in the whole graph, or None if these are the arcs of the layout.
         asleep: A mask of the local agents that skip the round, shape (n,), or None if none does.
+        idle: With `Turns.keeps_replicas`, masks of the "known" rows and the "arcs" that resting agents leave unchanged.
         failed: Two index arrays of local arcs i→j: those whose message does not reach j, and those on which none arrives
             from j. It is None unless the layout keeps failed arcs (`Neighborhood.asynchronous`).
     """
@@ -71,6 +72,7 @@ class Layout:
         self.sending = self.m
         self.sending_arcs: Array | None = None
         self.asleep: Array | None = None
+        self.idle: dict[str, Array] = {}
         self.failed: tuple[Array, Array] | None = None
         self.ptr, self.tail, self.head, self.reverse = give(ptr), give(tail), give(head), give(reverse)
         self.degree, self.weights = give(counts.astype(dtype)[:, None]), give(now.weights[self.arcs].astype(dtype))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.errors import ConfigError
 from decentral.neighborhood.layout import Layout
 from decentral.neighborhood.unreliable import Unreliable, failures, on_working_edges, unchanged
 from decentral.state import Agents, Arcs, Array
@@ -30,6 +31,8 @@ class Turns(Layout):
     """Layouts of a randomly changing graph are cached until they hold this many agents and arcs in total."""
     asynchronous = False
     """If true, the layout keeps the arcs that fail in a round, and the method handles them with `unless_lost`."""
+    keeps_replicas = False
+    """Whether the method's state has known rows or arcs. The layout then keeps its shape while agents rest."""
     meter: Meter | None = None
     """It counts the traffic of each arc, if lost messages are sent again or the modelled time needs it."""
     defers = False
@@ -73,11 +76,31 @@ class Turns(Layout):
                     and len(self._layouts) * (self.graph.n_agents + self.now.graph.n_arcs) >= self.keeps
                 ):
                     self._clear()
-                now = self.mixing.at(k) if who is None else self.mixing.among(who)
-                self._layouts[key] = Layout(now, self.placement, self.rank, self.dtype, self.give)
+                if who is None:
+                    self._layouts[key] = Layout(self.mixing.at(k), self.placement, self.rank, self.dtype, self.give)
+                else:
+                    self._layouts[key] = self._among(who)
             self._use(self._layouts[key])
             self._turned = key
-        return who is None or bool(who[self.agents].any())
+        return who is None or self.keeps_replicas or bool(who[self.agents].any())
+
+    def _among(self, who: Array) -> Layout:
+        """Return the layout of a round in which only the agents of the mask `who` take part."""
+        now = self.mixing if self.keeps_replicas else self.mixing.among(who)
+        layout = Layout(now, self.placement, self.rank, self.dtype, self.give)
+        if who.all():
+            return layout
+        if self.keeps_replicas or not who[layout.agents].all():
+            layout.asleep = ~who[layout.agents]
+        if self.keeps_replicas:  # Resting agents still listen, or their replicas would fall behind.
+            sends = who[self.graph.tail[layout.arcs]]
+            is_used = sends & who[self.graph.head[layout.arcs]]
+            layout.sending_arcs = layout.arcs[sends]
+            layout.sending = len(layout.sending_arcs)
+            layout.idle = {"known": ~who[layout.known], "arcs": ~is_used}
+            # An unused arc leads back to its tail, so it adds nothing to a disagreement.
+            layout.head = np.where(self.give(is_used), layout.head, layout.tail)
+        return layout
 
     def _turn_with_failures(self, k: int) -> None:
         """Select the layout of round k on an unreliable network.
@@ -142,8 +165,16 @@ class Turns(Layout):
     def rest(self, every: Array | None) -> None:
         """Let agent i take part only in rounds that are multiples of `every[i]`, or in all rounds if `every` is None.
 
-        All ranks must pass the same value.
+        It takes effect in the next round. A resting agent keeps its state, and its edges are not used. If the state has
+        known rows or arcs, its neighbors still send to it. All ranks must pass the same value, of shape (N,).
+
+        Raises:
+            ConfigError: If the network is unreliable, or the graph changes.
         """
+        if every is not None and (isinstance(self.mixing, Unreliable) or self.graph.changes is not None):
+            raise ConfigError(
+                "hood.rest needs a static graph and a reliable network: use the argument silent of exchange"
+            )
         if every is not None or self.every is not None:
             self._clear()
         self.every = every
