@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +10,7 @@ import numpy as np
 from msgspec import Struct
 
 from decentral.compressors.base import PIECE
-from decentral.errors import TransportError
+from decentral.errors import ConfigError, TransportError
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
@@ -53,10 +53,12 @@ class Exchange:
         ideal_bits: The size of the same messages in bits, without headers and padding, as papers count it.
         sent: The bytes that one exchange sends to other processes.
         under_way: Whether an exchange was started and is not finished.
+        senders: With silent agents or arcs, a mask for each message of the rows that are sent, the local ones first.
     """
 
     sent = 0
     under_way = False
+    senders: Sequence[Array] = ()
 
     def __init__(self, hood: Any, messages: Messages):
         self.hood = hood
@@ -86,6 +88,48 @@ class Exchange:
         """Release the buffers and requests of this exchange."""
 
 
+class WithSilence(Exchange):
+    """An exchange in two steps. The ranks tell each other which rows they will send, and then send only those."""
+
+    def __init__(self, hood: Any, messages: Messages):
+        super().__init__(hood, messages)
+        self._flags: Exchange | None = None
+        self._rows = Exchange(hood, messages)
+
+    def announce(self, messages: Messages, silent: Array) -> None:
+        """Set `senders` from the argument `silent` of all neighboring ranks, and wait for it."""
+        hood = self.hood
+        flags = []
+        for m in messages:
+            sends = ~silent
+            if m.kind == "arcs" and _is_by_agent(messages):
+                sends = sends[hood.take(hood.tail)]
+            payload = hood.give(sends.astype(np.uint8)[:, None])
+            flags.append(Message(m.kind, payload, m.compressor, m.d, m.dtype, m.round, m.stream))
+        if self._flags is None:
+            self._flags = hood.exchange_type(hood, tuple(flags))
+        self._flags.start(tuple(flags))
+        self.sent = self._flags.sent
+        self.senders = [
+            hood.take(_joined(own.payload, received))[:, 0] > 0
+            for own, received in zip(flags, self._flags.finish(tuple(flags)), strict=True)
+        ]
+
+    def start(self, messages: Messages) -> None:
+        self._rows = self.hood._start_rows(messages, self.senders)
+        self.sent += self._rows.sent
+
+    def wait(self) -> None:
+        self._rows.wait()
+
+    def finish(self, messages: Messages) -> list[Blocks]:
+        return self._rows.finish(messages)
+
+    def free(self) -> None:
+        if self._flags is not None:
+            self._flags.free()
+
+
 class Exchanges(Traffic):
     """Exchanges messages along the edges of the current round."""
 
@@ -93,8 +137,17 @@ class Exchanges(Traffic):
     """The subclass of `Exchange` that moves the messages between ranks."""
     in_user_loop = False
     """Whether the gradients come from a user-defined training loop, which may change x while it computes one."""
+    has_silence = False
+    """Whether an exchange has had the argument `silent`."""
 
-    def exchange(self, *messages: Message, onto: References = None, step: Steps = 1.0, then: Then | None = None) -> Any:
+    def exchange(
+        self,
+        *messages: Message,
+        onto: References = None,
+        step: Steps = 1.0,
+        then: Then | None = None,
+        silent: Array | None = None,
+    ) -> Any:
         """Send messages to the neighbors and return theirs, decoded. This call is COLLECTIVE between neighboring ranks.
 
         All messages for one rank travel together. After an error, the neighborhood cannot be used again.
@@ -107,13 +160,16 @@ class Exchanges(Traffic):
             step: The step size of that update, or a tuple with one for each message.
             then: The method `disagreement` or `laplacian`. It is applied to the result for a message of `to_neighbors`,
                 and its value is returned instead.
+            silent: A boolean mask of the local agents that send nothing, shape (n,). If all messages are of
+                `along_arcs`, it marks local arcs instead, shape (m,). Their rows arrive as zeros, and only the header
+                counts as traffic. If one rank gives a mask, all must.
 
         Returns:
             One array for one message, or else a tuple of arrays. For a message of `to_neighbors`, the array has the
             decoded row of each local agent, and then that of each neighbor on another rank. For a message of
             `along_arcs`, it has one row per local arc i→j, which holds what j has sent to i.
         """
-        return self.finish(self._queue(messages), onto, step, then)
+        return self.finish(self._queue(messages, silent=silent), onto, step, then)
 
     def exchange_in_pieces(self, message: Message, onto: Known, step: float) -> Iterator[tuple[slice, Known]]:
         """Exchange a message of `to_neighbors`, and yield ranges of columns with their part of the result.
@@ -127,7 +183,7 @@ class Exchanges(Traffic):
         """Complete an exchange that `start` began. The other arguments and the result are those of `exchange_in_pieces`."""
         (message,), exchange = self._in_flight(started)
         in_pieces = self._piecewise_decoder(message)
-        if in_pieces is None:
+        if in_pieces is None or exchange.senders:
             yield slice(None), self.finish(StartedExchange((message,), exchange), onto, step)
             return
         (received,) = exchange.finish((message,))
@@ -143,13 +199,14 @@ class Exchanges(Traffic):
             return compressor.advance_in_pieces
         return partial(_advance_by_sender, compressor)
 
-    def start(self, *messages: Message, second_part: bool = False) -> StartedExchange:
+    def start(self, *messages: Message, second_part: bool = False, silent: Array | None = None) -> StartedExchange:
         """Start an exchange without waiting for it, so that the caller can compute until it calls `finish`.
 
         Args:
             messages: Results of `to_neighbors` or `along_arcs`.
             second_part: Whether these belong to another message of the round, and travel apart only to overlap with a
                 gradient. Both then count as one message, with one header.
+            silent: As in `exchange`. With it, this call waits for the masks of the neighboring ranks, but not for their rows.
 
         Returns:
             A handle to pass to `finish`.
@@ -157,7 +214,7 @@ class Exchanges(Traffic):
         Raises:
             TransportError: If an earlier exchange of messages of the same kind is not finished yet.
         """
-        started = self._queue(messages, second_part)
+        started = self._queue(messages, second_part, silent)
         self._hand_over()
         return started
 
@@ -167,18 +224,25 @@ class Exchanges(Traffic):
         That suits a user-defined loop, whose ranks may be late and share their cores with data loaders.
         """
 
-    def _queue(self, messages: Messages, second_part: bool = False) -> StartedExchange:
+    def _queue(self, messages: Messages, second_part: bool = False, silent: Array | None = None) -> StartedExchange:
         """Pass the messages of `start` to the transport, and count their traffic."""
         k = messages[0].round
         form: Any = messages[0].form
         for other in messages[1:]:
             form += (*other.form, other.round - k)
+        exchange_type = self.exchange_type
+        if silent is not None:
+            exchange_type, form = WithSilence, (*form, "silent")
         exchange = self._exchanges.get(form)
         if exchange is None:
-            exchange = self._exchanges[form] = self.exchange_type(self, messages)
+            exchange = self._exchanges[form] = exchange_type(self, messages)
         if exchange.under_way:
             raise TransportError(f"an exchange of {exchange.what} was started while one like it was not finished")
         self._round = k
+        if silent is not None:
+            silent = self._checked_mask(messages, silent)
+            exchange.announce(messages, silent)
+            self.has_silence = True
         exchange.start(messages)  # On a GPU it raises NonFiniteError before anything is sent.
         exchange.under_way = True
         transmissions = self.sending
@@ -187,15 +251,54 @@ class Exchanges(Traffic):
             nbytes -= HEADER
         else:
             self.begun += 1
-        if self.meter is not None:
+        if self.meter is not None or silent is not None:
             arcs = arcs_in(self.now.graph, self.graph)[self.arcs] if self.sending_arcs is None else self.sending_arcs
-            transmissions = int(self.meter.send(arcs, nbytes, second_part).sum())
+        if silent is not None:
+            is_silent = self._is_silent(arcs, messages, silent)
+            header = 0 if second_part else HEADER
+            self.wire_bytes += header * self._transmit(arcs[is_silent], header, second_part)
+            transmissions = self._transmit(arcs[~is_silent], nbytes, second_part)
+        elif self.meter is not None:
+            transmissions = self._transmit(arcs, nbytes, second_part)
         self.wire_bytes += transmissions * nbytes
         self.ideal_bits += transmissions * exchange.ideal_bits
         if exchange.sent:
             self._count_sent(exchange.sent)
         self.vectors += len(messages)
         return StartedExchange(messages, exchange)
+
+    def _transmit(self, arcs: Array, nbytes: int, second_part: bool) -> int:
+        """Note a message on each of these arcs in the meter, and return the number of transmissions."""
+        if self.meter is None:
+            return len(arcs)
+        return int(self.meter.send(arcs, nbytes, second_part).sum())
+
+    def _checked_mask(self, messages: Messages, silent: Array) -> Array:
+        """Return the argument `silent` on the host. Raises ConfigError."""
+        mask = self.take(silent) if hasattr(silent, "shape") else np.asarray(silent)
+        count, what = (self.n, "agent") if _is_by_agent(messages) else (self.m, "arc")
+        if mask.dtype != bool or mask.shape != (count,):
+            raise ConfigError(
+                f"silent has shape {mask.shape} and type {mask.dtype}: give a boolean for each local {what}, shape ({count},)"
+            )
+        if any(hasattr(message, "estimate") for message in messages):
+            raise ConfigError(
+                "along_arcs with a step has updated the references of silent arcs too: leave out the step, and add "
+                "message.decode() to the references of the arcs that send"
+            )
+        return mask
+
+    def _is_silent(self, arcs: Array, messages: Messages, silent: Array) -> Array:
+        """Return which of these arcs of the whole graph carry only a header."""
+        if _is_by_agent(messages):
+            return np.isin(self.graph.tail[arcs], self.agents[silent])
+        return np.isin(arcs, arcs_in(self.now.graph, self.graph)[self.arcs[silent]])
+
+    def _start_rows(self, messages: Messages, senders: Sequence[Array]) -> Exchange:
+        """Start a single exchange that needs to move only the rows of `Exchange.senders`."""
+        exchange = self.exchange_type(self, messages)
+        exchange.start(messages)
+        return exchange
 
     def start_ahead(self, make_message: Callable[[], Message]) -> StartedExchange:
         """Like `start`, before a gradient that the message does not depend on. `make_message` returns the message.
@@ -222,15 +325,17 @@ class Exchanges(Traffic):
         exchange.under_way = False
         if not isinstance(step, tuple):
             step = (step,) * len(messages)
+        senders = exchange.senders or (None,) * len(messages)
         if len(messages) == 1:
-            return self._read(messages[0], received[0], onto[0] if isinstance(onto, tuple) else onto, step[0], then)
+            u = onto[0] if isinstance(onto, tuple) else onto
+            return self._read(messages[0], received[0], u, step[0], then, senders[0])
         if onto is None:
             onto = (None,) * len(messages)
         if not len(onto) == len(step) == len(messages):
             raise ValueError(f"{len(messages)} messages need as many references and steps")
         results = []
         for i, message in enumerate(messages):
-            results.append(self._read(message, received[i], onto[i], step[i], then))
+            results.append(self._read(message, received[i], onto[i], step[i], then, senders[i]))
         return tuple(results)
 
     def wait(self) -> None:
@@ -239,22 +344,43 @@ class Exchanges(Traffic):
             if exchange.under_way:
                 exchange.wait()
 
-    def _read(self, message: Message, received: Blocks, u: Array | None, step: float, then: Then | None) -> Array:
+    def _read(
+        self, message: Message, received: Blocks, u: Array | None, step: float, then: Then | None, senders: Array | None
+    ) -> Array:
         """Decode the local rows of one message and the received ones, and return the result of `finish` for it."""
         compressor = message.compressor
         payload = message.payload
-        if message.kind == "agents" and (then is not None or message.d > PIECE):
+        if senders is None and message.kind == "agents" and (then is not None or message.d > PIECE):
             result = self._read_by_block(message, ((0, payload), *received), u, step, then)
             if result is not None:
                 return result
-        if received:
-            payload = np.concatenate([payload, *(rows for _, rows in received)])
+        payload = _joined(payload, received)
         if message.kind == "arcs":
             payload = payload.take(self.reverse, axis=0)
-        rows = (
-            compressor.decode(payload, message.d, message.dtype) if u is None else compressor.advance(payload, u, step)
-        )
+        if senders is not None:
+            rows = self._decode_sent(message, payload, senders, u, step)
+        elif u is None:
+            rows = compressor.decode(payload, message.d, message.dtype)
+        else:
+            rows = compressor.advance(payload, u, step)
         return rows if then is None else then(rows)
+
+    def _decode_sent(self, message: Message, payload: Array, senders: Array, u: Array | None, step: float) -> Array:
+        """Decode only the rows that were sent. The others count as zeros, which not every compressor can encode."""
+        if message.kind == "arcs":
+            senders = senders[self.take(self.reverse)]
+        sent = self.give(np.flatnonzero(senders))
+        if u is None:
+            rows = np.zeros_like(payload, dtype=message.dtype, shape=(len(payload), message.d))
+            if len(sent):
+                rows[sent] = message.compressor.decode(payload[sent], message.d, message.dtype)
+            return rows
+        rows = u if step == 1 else u.copy()
+        if len(sent):
+            references = u[sent]
+            rows[sent] = message.compressor.advance(payload[sent], references, step)
+            u[sent] = references
+        return rows
 
     def _read_by_block(
         self, message: Message, blocks: Blocks, u: Array | None, step: float, then: Then | None
@@ -315,6 +441,18 @@ class Exchanges(Traffic):
     ) -> Callable[[], dict[int, Array]]:
         """Start to swap the messages whose partners are on other ranks. Both dictionaries are by the sender's global id."""
         return lambda: {}
+
+
+def _is_by_agent(messages: Messages) -> bool:
+    """Whether a mask `silent` for these messages marks agents, and not arcs."""
+    return any(message.kind == "agents" for message in messages)
+
+
+def _joined(payload: Array, received: Blocks) -> Array:
+    """Return the local rows of a message, followed by those of other ranks."""
+    if not received:
+        return payload
+    return np.concatenate([payload, *(rows for _, rows in received)])
 
 
 def _advance_by_sender(compressor: Compressor, blocks: Blocks, u: Known, step: float) -> Iterator[tuple[slice, Known]]:

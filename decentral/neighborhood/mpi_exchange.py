@@ -17,6 +17,7 @@ import math
 import struct
 import time
 import zlib
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -316,7 +317,7 @@ class ByMPI(Transfer):
 
 
 class Swap(Transfer):
-    """A single exchange in which each of some ranks returns as many bytes as it gets. Creating it starts it.
+    """A single exchange in which this rank and some others know how many bytes they send each other. Creating it starts it.
 
     It is not reused, as the lengths vary.
 
@@ -324,10 +325,17 @@ class Swap(Transfer):
         parts: For each rank, the uint8 host vectors to send, in an order that both ranks know.
         arcs: For each rank, a description of an arc on which its bytes arrive, for error messages.
         k: The round.
+        expected: The number of bytes that each rank sends. By default, it returns as many as it gets.
     """
 
     def __init__(
-        self, endpoint: Endpoint, hood: Neighborhood, parts: dict[int, list[Array]], arcs: dict[int, str], k: int
+        self,
+        endpoint: Endpoint,
+        hood: Neighborhood,
+        parts: dict[int, list[Array]],
+        arcs: dict[int, str],
+        k: int,
+        expected: dict[int, int] | None = None,
     ):
         super().__init__(endpoint, hood, list(parts))
         self.arcs, self.round = arcs, k
@@ -336,15 +344,21 @@ class Swap(Transfer):
         long_sends = []
         for rank, vectors in parts.items():
             lengths = [len(vector) for vector in vectors]
+            sent = received = sum(lengths)
+            if expected is not None:
+                received = expected[rank]
+                lengths = sorted([sent, received])  # Both ranks must have the same header.
             header = np.frombuffer(_HEADER.pack(zlib.crc32(repr(lengths).encode()), k), np.uint8)
             outgoing = np.concatenate((header, *vectors))
-            incoming = np.zeros_like(outgoing)
+            incoming = np.zeros(HEADER + received, np.uint8)
             self.buffers[rank] = outgoing, incoming
             self.sent += outgoing.nbytes
-            if self._is_long(rank, sum(lengths)):
+            if self._is_long(rank, sent):
                 long_sends.append((rank, outgoing[HEADER:]))
+                outgoing = outgoing[:HEADER]
+            if self._is_long(rank, received):
                 self.long_receives.append((rank, incoming[HEADER:]))
-                outgoing, incoming = outgoing[:HEADER], incoming[:HEADER]
+                incoming = incoming[:HEADER]
             self.requests.append(self.endpoint.comm.Recv_init([incoming, MPI.BYTE], rank, TAG))
             self.requests.append(self.endpoint.comm.Send_init([outgoing, MPI.BYTE], rank, TAG))
         self.under_way = True
@@ -376,6 +390,50 @@ class Swap(Transfer):
     def late(self) -> dict[int, str]:
         """Map each rank whose message is missing, or has an unexpected header, to its text in `arcs`."""
         return {rank: self.arcs[rank] for rank in [*self._unexpected(), *self._incomplete()]}
+
+
+class SomeRows(Swap):
+    """A single exchange of the rows that `senders` marks; see `Exchange`. Creating it starts it.
+
+    Attributes:
+        coming: For each rank and message, the position of that rank's first row, and the mask of those that it sends.
+    """
+
+    def __init__(self, endpoint: Endpoint, hood: Neighborhood, messages: Messages, senders: Sequence[Array]):
+        payloads = [hood.take(m.payload) for m in messages]
+        firsts = [len(payload) for payload in payloads]
+        self.coming: dict[int, list[tuple[int, Array]]] = {}
+        parts: dict[int, list[Array]] = {}
+        expected: dict[int, int] = {}
+        for peer in hood.peers:
+            self.coming[peer.rank], outgoing, nbytes = [], [], 0
+            for i, message in enumerate(messages):
+                rows = peer.give[message.kind]
+                outgoing.append(payloads[i][rows[senders[i][rows]]].reshape(-1))
+                mask = senders[i][firsts[i] : firsts[i] + peer.get[message.kind]]
+                self.coming[peer.rank].append((firsts[i], mask))
+                nbytes += int(mask.sum()) * message.row_bytes
+                firsts[i] += len(mask)
+            if nbytes or any(map(len, outgoing)):
+                parts[peer.rank], expected[peer.rank] = outgoing, nbytes
+        arcs = dict.fromkeys(parts, "that are not silent")
+        super().__init__(endpoint, hood, parts, arcs, messages[0].round, expected)
+
+    def wait(self) -> None:
+        self._wait(self.round)
+
+    def finish(self, messages: Messages) -> list[Blocks]:
+        """Return what `ByMPI.finish` does. The rows that were not sent must not be decoded."""
+        arrived = self.result()
+        received: list[Any] = [()] * len(messages)
+        for rank, coming in self.coming.items():
+            rest = arrived.get(rank, np.zeros(0, np.uint8))
+            for i, (first, mask) in enumerate(coming):
+                rows = np.zeros((len(mask), messages[i].row_bytes), np.uint8)
+                part, rest = np.split(rest, [int(mask.sum()) * rows.shape[1]])
+                rows[mask] = part.reshape(-1, rows.shape[1])
+                received[i] += ((first, self.hood.give(rows)),)
+        return received
 
 
 def contiguous(rows: Array) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +14,7 @@ from decentral.errors import TransportError
 from decentral.neighborhood import mpi_means
 from decentral.neighborhood.coded_mean import CodedMean, divides_mean, rounded_mean, sum_decoded
 from decentral.neighborhood.means import Pending
-from decentral.neighborhood.mpi_exchange import TAG, ByMPI, Swap, contiguous
+from decentral.neighborhood.mpi_exchange import TAG, ByMPI, SomeRows, Swap, contiguous
 from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.state import Array
 from decentral.transport import collectives, finalization, overhead
@@ -123,6 +123,9 @@ class MPINeighborhood(Neighborhood):
 
     def _means_in_flight(self) -> list[mpi_means.AllToAll]:
         return [one for one in in_flight if isinstance(one, mpi_means.AllToAll) and one.endpoint is self.endpoint]
+
+    def _start_rows(self, messages: tuple[Message, ...], senders: Sequence[Array]) -> SomeRows:
+        return SomeRows(self.endpoint, self, messages, senders)
 
     def _swap_with_other_ranks(
         self, partners: Array, messages: dict[int, Array], k: int

@@ -57,6 +57,8 @@ class Neighborhood(Exchanges, Means):
         rank: The rank of this process.
 
     Attributes:
+        agents: The numbers of the local agents in the whole graph, shape (n,).
+        seed: The seed of the run, the same on all ranks.
         every: The period of each agent: agent i takes part in the rounds that are multiples of `every[i]`, which lets
             stragglers skip rounds. If it is None, all agents take part in all rounds.
         device: The device that holds the rows and the layout's arrays, or None for the CPU.
