@@ -133,6 +133,9 @@ class Cost(JsonObject):
     overlap: float | None = optional(None)  # the share of a round's gradients that are computed beside its exchange
     messages: int = optional(1)  # that a round sends one after the other
     extrapolate_every: int = optional(0)  # the rounds between two sums over all agents
+    gradients_by_agent: Sequence[int] = optional(())  # the sample gradients of each remaining agent
+    counted_rounds: int = optional(0)  # the rounds of these counts, which may exceed `rounds_run`
+    has_silence: bool = optional(False)  # whether the method decides in each round who sends
     network: str = optional("")  # the network, if the modelled time is in seconds
 
 

@@ -73,6 +73,12 @@ class Turns:
             return members
         return some_of(agents, self.method.clients, self.seed, cohort)
 
+    def rounds_of_agents(self, count: int) -> Array:
+        """Return in how many of the first `count` rounds each agent takes part."""
+        if self.failures.sleep or self._samples_clients:
+            return sum((self.clients(k) for k in range(count)), np.zeros(self.graph.n_agents))
+        return np.full(self.graph.n_agents, count)
+
     def transmissions(self, k: int) -> Array:
         """Return how often each arc transmits the messages of round k."""
         meter = Meter(self.graph.n_arcs, self.failures.loss, self.failures.burst)

@@ -7,20 +7,19 @@ from itertools import pairwise
 
 import numpy as np
 
-from decentral import estimators
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.extrapolation import SUM_BYTES
 from decentral.errors import ConfigError
-from decentral.estimators.site_batches import each_agent
 from decentral.experiment.graphs import topologies
 from decentral.experiment.network_tables import NetworkTable
 from decentral.graph import Graph, mixing
 from decentral.report.reading.runs import FloatArray, Run
+from decentral.report.reading.work_migration import unrecorded_work
 from decentral.timing.links import placed
 from decentral.timing.network import Network
 from decentral.timing.replay import Replay, Traffic
 from decentral.timing.timeline import Pace, Timeline
-from decentral.timing.turns import Turns, left_out, work_of
+from decentral.timing.turns import Turns, left_out
 
 LIVE = "run it with time.bandwidth and time.latency, and leave out the network"
 
@@ -85,12 +84,17 @@ def _turns(run: Run) -> Turns:
     unknown = left_out(failures, method, record.retransmits)
     if method is None and record.parameters.get("clients"):
         unknown = "algorithm.clients"
+    if record.cost.has_silence:
+        unknown = "silent agents"
     if unknown:
         raise ConfigError(f"{run.folder} has {unknown}, and no record of who took part in each round: {LIVE}")
     if not record.retransmits:
         failures = NetworkTable(sleep=failures.sleep)
     seed = run.settings.get("seed", 0)
-    return Turns(mixing(_graph(run)), method, _averages(run), _work(run), seed, failures, record.cost.extrapolate_every)
+    weights = mixing(_graph(run))
+    equal = np.ones(record.graph.agents)
+    turns = Turns(weights, method, _averages(run), equal, seed, failures, record.cost.extrapolate_every)
+    return replace(turns, work=_work(run, turns))
 
 
 def _graph(run: Run) -> Graph:
@@ -130,15 +134,19 @@ def _averages(run: Run) -> bool:
     return bool(run.run_record.down_bytes or cost.cohort_rounds) and not cost.extrapolate_every
 
 
-def _work(run: Run) -> FloatArray:
-    record = run.run_record
-    table = record.parameters.get("estimator") or {"name": "full"}
-    if not record.holdings or table.get("name") not in estimators.NAMES:
-        return np.ones(record.graph.agents)
-    samples = np.array([holding.samples for holding in record.holdings])
-    if record.holdings[0].batch is not None:
-        table = table | {"batch": [holding.batch for holding in record.holdings]}
-    return work_of(each_agent(estimators.build(table), len(samples)), samples, record.parameters.get("local_steps", 1))
+def _work(run: Run, turns: Turns) -> FloatArray:
+    """Return the gradients of each agent in a round in which it takes part."""
+    cost = run.run_record.cost
+    if not cost.gradients_by_agent:
+        work = unrecorded_work(run)
+        if work is None:
+            raise ConfigError(
+                f"{run.folder} has no record of each agent's gradients, which a run writes when it ends: let it end, "
+                "or repeat it with --force"
+            )
+        return work
+    rounds = turns.rounds_of_agents(cost.counted_rounds)
+    return np.array(cost.gradients_by_agent) / np.maximum(rounds, 1)
 
 
 def _configured_speeds(run: Run, network: Network) -> FloatArray:

@@ -100,10 +100,14 @@ def add_totals(result: Result, ledger: Ledger, x: Array | None, k: int, seconds:
         ledger.warnings += _warn_of_other_mean(x, ledger)
         if not (ledger.has_accurate_coefficients or ledger.overtime):
             ledger.warnings += coefficient_error.warnings(ledger.experiment, setup, x)
+    gradients = hood.collect("agents", setup.oracle.evaluations)
     traffic = ledger.traffic()
-    if ledger.ranks.rank > 0:
+    if gradients is None:  # on all ranks but the first
         return
     cost = ledger.record.cost.copy()
+    cost.gradients_by_agent = gradients.tolist()
+    cost.counted_rounds = k
+    cost.has_silence = hood.has_silence
     if k and hood.mixing.sent:
         cost.exchanges_per_round = hood.vectors / k
         cost.bytes_per_arc_per_round = traffic.wire_bytes / hood.mixing.sent / k
