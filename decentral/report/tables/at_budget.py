@@ -27,7 +27,7 @@ from decentral.report.tables.columns import Cell, Column, Priority, Spread
 from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import Bounds, standing
 from decentral.report.tables.rows import SORTS, Row, quartiles, with_ratios
-from decentral.report.tables.verdict import by_setting, lead_in, share_of_settings
+from decentral.report.tables.verdict import by_setting, lead_in
 
 PREFERRED = ("test_error", "test_loss", "gap", "loss", "grad_norm_sq")
 """The built-in metrics that come first in a table, after those of the user."""
@@ -311,12 +311,9 @@ def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
     """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if no setting has a winner."""
     contests = by_setting(rows, [cell.bounds for cell in column.cells], [column.metric])
     lead = lead_in([standing(contest, tie=0) for contest in contests])
-    if not lead.wins:
+    if not lead.is_decided:
         return ""
-    verb = lead.verb("has", "have")
     extreme = "lowest"
     if column.metric in rows[0].group.middle.maximize:
         extreme = "highest"
-    return (
-        f"{listed(lead.names)} {verb} the {extreme} {column.metric} {budget.in_words}{share_of_settings(lead, rows)}."
-    )
+    return lead.sentence("has", "have", f"the {extreme} {column.metric} {budget.in_words}", rows)

@@ -66,14 +66,17 @@ def _name(on_axis: str, row: Row) -> str:
 
 
 def _sentence(noun: str, lead: Lead, worst: Sequence[str]) -> str:
-    if not lead.wins:
-        text = f"the runs do not decide between the graphs {listed(lead.names)}"
+    clauses = []
+    share = lead.share(lead.wins, "for", "methods")
+    if not lead.is_decided:
+        clauses.append(f"the runs do not decide between the graphs {listed(lead.names)}")
     elif len(lead.names) == 1:
-        text = f"the best graph is {listed(lead.names)}{lead.share('for', 'methods')}"
-    elif lead.is_split:
-        text = f"the best graphs are {listed(lead.names)}, each{lead.share('for', 'methods')}"
-    else:
-        text = f"the best graphs are {listed(lead.names)}{lead.share('for', 'methods')}"
+        clauses.append(f"the best graph is {listed(lead.names)}{share}")
+    elif lead.names:
+        clauses.append(f"the best graphs are {listed(lead.names)}, each{share}")
+    if lead.ties:
+        some = "some of " if lead.ties_differ else ""
+        clauses.append(f"{some}the graphs {listed(lead.tied)} tie as the best{lead.share(lead.ties, 'for', 'methods')}")
     if worst:
-        text += f", and the worst is {listed(worst)}"
-    return f"By {noun}, {text}."
+        clauses.append(f"the worst is {listed(worst)}")
+    return f"By {noun}, {', and '.join(clauses)}."

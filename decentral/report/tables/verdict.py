@@ -29,51 +29,66 @@ CLEAR_FACTOR = 1.1
 
 @dataclass(frozen=True)
 class Lead:
-    """The names that win the most of several contests.
+    """The names that win the most of several contests, and those that tie for the first place.
 
     Attributes:
-        names: These names. If no contest has a winner, they are all that may win one.
+        names: Those that win the most alone. If no contest has a winner or a tie, they are all that may win one.
         wins: How many contests each of them is sure to win.
         contests: How many there are.
-        may_win_more: Whether one of them may win a further contest.
-        is_split: Whether they win different contests. Otherwise they tie in all that they win.
+        may_win_more: Whether one of the named may win a further contest, or tie in it.
+        tied: The names in any tie.
+        ties: How many contests end in a tie.
+        ties_differ: Whether not all of these have the same names.
     """
 
     names: tuple[str, ...]
     wins: int
     contests: int
     may_win_more: bool = False
-    is_split: bool = False
+    tied: tuple[str, ...] = ()
+    ties: int = 0
+    ties_differ: bool = False
 
-    def verb(self, singular: str, plural: str) -> str:
-        """Return the verb that follows the names."""
-        if self.is_split:
-            return f"each {plural}"
-        if len(self.names) > 1:
-            return plural
-        return singular
+    @property
+    def is_decided(self) -> bool:
+        return bool(self.wins or self.ties)
 
-    def share(self, preposition: str, contests: str) -> str:
+    def share(self, count: int, preposition: str, contests: str) -> str:
         """Return a text such as " on 3 of 5 graphs", or "" if there is only one contest."""
         if self.contests == 1:
             return ""
-        if self.wins == self.contests:
+        if count == self.contests:
             return f" {preposition} all {contests}"
         if self.may_win_more:
-            return f" {preposition} at least {self.wins} of {self.contests} {contests}"
-        return f" {preposition} {self.wins} of {self.contests} {contests}"
+            return f" {preposition} at least {count} of {self.contests} {contests}"
+        return f" {preposition} {count} of {self.contests} {contests}"
+
+    def sentence(self, singular: str, plural: str, what: str, rows: Sequence[Row]) -> str:
+        """Return a text such as "A needs the least time on 2 of 3 graphs. A and B tie on 1 of 3 graphs." """
+        settings = "in", "settings"
+        if all(key.startswith("graph.") for row in rows for key in row.group.place):
+            settings = "on", "graphs"
+        tied = f"Some of {listed(self.tied)}" if self.ties_differ else listed(self.tied)
+        if not self.wins:
+            return f"{tied} tie for {what}{self.share(self.ties, *settings)}."
+        verb = singular if len(self.names) == 1 else f"each {plural}"
+        text = f"{listed(self.names)} {verb} {what}{self.share(self.wins, *settings)}."
+        if self.ties:
+            text += f" {tied} tie{self.share(self.ties, *settings)}."
+        return text
 
 
 def lead_in(standings: Sequence[Standing]) -> Lead:
-    wins = Counter(name for one in standings for name in one.best)
-    if not wins:
+    wins = Counter(one.best[0] for one in standings if len(one.best) == 1)
+    ties = [frozenset(one.best) for one in standings if len(one.best) > 1]
+    if not wins and not ties:
         contenders = {name for one in standings for name in one.contenders}
         return Lead(tuple(sorted(contenders)), 0, len(standings))
-    most = max(wins.values())
+    most = max(wins.values(), default=0)
     names = sorted(name for name, count in wins.items() if count == most)
-    may_win_more = any(name in one.contenders and name not in one.best for one in standings for name in names)
-    is_split = any(0 < len(set(names).intersection(one.best)) < len(names) for one in standings)
-    return Lead(tuple(names), most, len(standings), may_win_more, is_split)
+    tied = sorted({name for tie in ties for name in tie})
+    may_win_more = any(name in one.contenders and name not in one.best for one in standings for name in names + tied)
+    return Lead(tuple(names), most, len(standings), may_win_more, tuple(tied), len(ties), len(set(ties)) > 1)
 
 
 def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
@@ -122,7 +137,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
 
     The costs are the time, if it was described, and the bytes, rounds and gradients. The cost `first` comes first.
     The verdict compares medians over the seeds. A run that missed the target counts with what it had spent, as a lower
-    bound, and one that diverged counts as last. With several settings, the verdict names the method that wins the most.
+    bound, and one that diverged counts as last. With several settings, the verdict names the method that wins the most,
+    and states the ties.
     It is "" if there is nothing to compare, or no method reached the target.
     """
     costs = sorted(ranked_costs(rows), key=lambda cost: first not in (cost, NOUNS[cost]))
@@ -157,23 +173,16 @@ def by_setting(
     return [{group.label: bounds for group, bounds in contest.items()} for contest in ranked]
 
 
-def share_of_settings(lead: Lead, rows: Sequence[Row]) -> str:
-    if all(key.startswith("graph.") for row in rows for key in row.group.place):
-        return lead.share("on", "graphs")
-    return lead.share("in", "settings")
-
-
 def _sentence(lead: Lead, costs: Sequence[str], rows: Sequence[Row], has_factor: bool) -> str:
     nouns = [NOUNS[cost] for cost in costs]
-    if not lead.wins:
+    if not lead.is_decided:
         return f"By {listed(nouns)}, the runs do not decide between {listed(lead.names)}."
     amounts = []
     if "time" in nouns:
         amounts.append("the least time")
     if counts := [noun for noun in nouns if noun != "time"]:
         amounts.append(f"the fewest {listed(counts)}")
-    verb = lead.verb("needs", "need")
-    text = f"{listed(lead.names)} {verb} {' and '.join(amounts)}{share_of_settings(lead, rows)}."
+    text = lead.sentence("needs", "need", " and ".join(amounts), rows)
     if has_factor and len({row.group.where for row in rows}) == 1:
         text += _runner_up(rows, lead, costs[0])
     return text
@@ -182,9 +191,10 @@ def _sentence(lead: Lead, costs: Sequence[str], rows: Sequence[Row], has_factor:
 def _runner_up(rows: Sequence[Row], lead: Lead, cost: str) -> str:
     """Say how much more the next row needs than the best. A method from the user's own file is preferred."""
     results = {row.group.label: bounds for row in rows if (bounds := row.bounds(cost))}
-    best = min((results[label] for label in lead.names), key=lambda bounds: (bounds.high, bounds.low))
+    leaders = lead.names or lead.tied
+    best = min((results[label] for label in leaders), key=lambda bounds: (bounds.high, bounds.low))
     own = {row.group.label for row in rows if row.group.middle.run_record.files.get("algorithm")}
-    others = [label for label in sorted(results) if label not in lead.names and results[label].low < math.inf]
+    others = [label for label in sorted(results) if label not in leaders and results[label].low < math.inf]
     if not others:
         return ""
     label = min(others, key=lambda label: (label not in own, results[label].low))
@@ -216,7 +226,8 @@ def _fastest(rows: Sequence[Row]) -> list[str]:
     parts = [f"{listed(sorted(labels))} on {place}" for place, labels in sorted(labels_by_place.items())]
     if not parts:
         return []
-    return [f"Fastest of all: {'; '.join(parts)}."]
+    tie = ", in a tie" if len(fastest) > 1 else ""
+    return [f"Fastest of all{tie}: {'; '.join(parts)}."]
 
 
 def _other_target_of_tuning(rows: Sequence[Row], to: Mapping[str, float]) -> Mapping[str, float]:
