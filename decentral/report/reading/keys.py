@@ -55,6 +55,7 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
     A key that only shapes the files, such as record.every, varies if nothing else tells two runs apart.
     """
     settings = _with_sizes(runs)
+    _add_files(runs, settings)
     if not all(settings):  # a configuration cannot be read
         return {"seed": [None] * len(runs)}
     found = {"seed": [setting.get("seed") for setting in settings]}
@@ -104,6 +105,20 @@ def _with_sizes(runs: Sequence[Run]) -> list[dict[str, Any]]:
         if setting.get("graph.agents") == 0:
             setting["graph.agents"] = sizes.get(setting.get("graph.topology"))
     return settings
+
+
+def _add_files(runs: Sequence[Run], settings: Sequence[dict[str, Any]]) -> None:
+    """A run that was refused has no digests of its files. Give it those of a run that names the same files."""
+
+    def source(run: Run, table: str) -> str:
+        return repr([table, *(run.configured.get(f"{table}.{key}") for key in ("name", "path", "topology"))])
+
+    digests = {source(run, table): digest for run in runs for table, digest in run.run_record.files.items()}
+    tables = {table for run in runs for table in run.run_record.files}
+    for run, setting in zip(runs, settings, strict=True):
+        for table in tables:
+            if setting and not run.rows and source(run, table) in digests:
+                setting.setdefault(f"{table}.file", digests[source(run, table)])
 
 
 def _names(key: str, run: Run, setting: Mapping[str, Any]) -> tuple[str, ...]:

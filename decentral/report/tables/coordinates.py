@@ -17,7 +17,7 @@ def differing_keys(together: Iterable[Group], metrics: Iterable[str]) -> list[st
     """Return the keys because of which these metrics cannot rank these groups."""
     if not set(metrics).intersection(IN_COORDINATES):
         return []
-    runs = [run for group in together for run in group.runs if run.settings]
+    runs = [run for group in together for run in group.runs if run.settings and run.rows]
     return [key for key in KEYS if len({run.settings.get(key) for run in runs}) > 1]
 
 
