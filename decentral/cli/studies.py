@@ -96,7 +96,7 @@ def run_study(
         frame = frame_of(compared(priced(plan.folder, network, t_g), at=at), network)
     else:
         frame = frame_of(summary.comparison, network, summary.columns)
-    frame.attrs["folder"] = str(plan.folder.absolute())
+    frame.attrs["folder"] = str(plan.folder)
     return frame
 
 
