@@ -423,8 +423,7 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
     """
     given: list[str] = []
     dropped: set[str] = set()
-    split = [_split_override(one) if isinstance(one, str) else one for one in overrides]
-    pairs = [(path, plain(value, path, what=f"the override of {path[:40]}")) for path, value in split]
+    pairs = [_path_and_value(one) for one in overrides]
     for path, value in pairs:
         keys, table = path.split("."), content
         for key in keys[:-1]:
@@ -453,6 +452,14 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
             yield f"{path} = {value} drops these keys of the file: {listed}"
         given.append(path)
         table[key] = value
+
+
+def _path_and_value(override: Override) -> tuple[str, Any]:
+    """Return the path of an override, and a copy of its value. None removes the key."""
+    path, value = _split_override(override) if isinstance(override, str) else override
+    if value is not None:
+        value = plain(value, path, what=f"the override of {path[:40]}")
+    return path, value
 
 
 def _split_override(override: str) -> tuple[str, Any]:

@@ -60,9 +60,13 @@ class _Conversion:
             raise ConfigError(f"{self.what} has a number of more than {MAX_DIGITS} digits")
         if depth > MAX_DEPTH + 1:  # The code that copies, hashes and writes a configuration is recursive.
             raise ConfigError(f"{self.what} {TOO_DEEP}")
-        if value is None or type(value) in (str, int, float, bool):
+        if type(value) in (str, int, float, bool):
             return value
         is_argument = "params" in key.split(".")
+        if value is None and is_argument and not key.endswith("params"):  # The stored configuration would lack it.
+            raise ConfigError(f"{key} has None, which a configuration cannot store: leave it out. {BIND_IT}")
+        if value is None:
+            return None
         if isinstance(value, np.ndarray) and not self.keeps_objects:
             return self.of(value.tolist(), key, depth)
         if callable(value):
