@@ -165,10 +165,10 @@ def test_the_function_of_a_model_keeps_its_file_unless_its_globals_differ(tmp_pa
     (tmp_path / "widths.py").write_text("WIDTH = 4\ndef net(features, outputs):\n    return WIDTH\n")
     monkeypatch.syspath_prepend(tmp_path)
     module = import_module("widths")
-    with_names = decentral.experiment.code_objects.with_names
-    assert with_names(module.net, "model") == f"{tmp_path}/widths.py:net"
+    name_of = decentral.experiment.code_objects.name_of
+    assert name_of(module.net, "model") == f"{tmp_path}/widths.py:net"
     module.WIDTH = 8
-    assert decentral.registry.own_function(with_names(module.net, "model"), "")(1, 1) == 8
+    assert decentral.registry.own_function(name_of(module.net, "model"), "")(1, 1) == 8
 
 
 @pytest.mark.slow

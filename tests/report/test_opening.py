@@ -45,7 +45,7 @@ def test_the_opening_says_what_was_run_and_the_verdict_who_wins(runs):
     assert (
         compared([slow, fast]).verdict().startswith("Fast needs the fewest bytes, rounds and gradients. Slow needs 2")
     )
-    assert compared([small, slow]).verdict().endswith("Slow and Small need the fewest rounds and gradients.")
+    assert compared([small, slow]).verdict().endswith("Slow and Small tie for the fewest rounds and gradients.")
 
 
 def test_a_page_has_the_sentence_the_plot_the_table_and_then_the_notes(runs):

@@ -365,7 +365,7 @@ def test_the_summary_names_the_best_row_for_each_cost() -> None:
         for name, gradients, sent in (("A4", 300, 10), ("A8", 200, 20), ("B", 100, 40))
     ]
     assert summary(rows).startswith("A4 needs the fewest bytes.")
-    assert summary(rows).endswith("A4, A8 and B need the fewest rounds. B needs the fewest gradients.")
+    assert summary(rows).endswith("A4, A8 and B tie for the fewest rounds. B needs the fewest gradients.")
 
 
 @pytest.mark.core

@@ -27,7 +27,7 @@ def arriving(write_run, tmp_path):
         ((67, 50), (94, 50), "do not decide between CEDAS and LEAD"),
         ((67, 50), (80, 1), "do not decide between CEDAS and LEAD"),
         ((67, 50), (290, 50), "LEAD needs the fewest bytes, rounds and gradients. CEDAS needs at least 2.5 times"),
-        ((99, 2), (100, 2), "CEDAS and LEAD need the fewest bytes"),
+        ((99, 2), (100, 2), "CEDAS and LEAD tie for the fewest bytes"),
     ],
 )
 def test_methods(arriving, lead, cedas, said):

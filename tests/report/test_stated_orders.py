@@ -101,7 +101,7 @@ def contests(cells, level):
 
 def check_lead(claim, among):
     """Check a claim, which is None or (names, wins), against the contests that it is about."""
-    wins = Counter(name for cells in among for name in sure_winners(cells))
+    wins = Counter(name for cells in among for name in sure_winners(cells) if len(sure_winners(cells)) == 1)
     if not wins:
         assert claim is None
         return
@@ -109,6 +109,11 @@ def check_lead(claim, among):
     assert claim == (sorted(name for name in wins if wins[name] == most), most)
     for name in claim[0]:
         assert sum(cells["true"][name] < 1.05 * cells["true"].min() for cells in among) >= most
+
+
+def check_ties(claim, among):
+    ties = [winners for winners in map(sure_winners, among) if len(winners) > 1]
+    assert claim == ((sorted({name for tie in ties for name in tie}), len(ties)) if ties else None)
 
 
 def claim_of(names, is_all, count, among):
@@ -119,16 +124,21 @@ def claim_of(names, is_all, count, among):
 
 
 def check_methods(text, truth, costs, seen):
-    claims = {}
-    for names, words, is_all, count in re.findall(
-        rf"{NAMES} (?:each )?needs? (the (?:least|fewest) [a-z, ]+?){SHARE}\.", text
+    claims, ties = {}, {}
+    for names, words, is_all, count, *tie in re.findall(
+        rf"{NAMES} (?:each )?((?:needs?|tie for) the (?:least|fewest) [a-z, ]+?){SHARE}\.(?: (?:Some of )?{NAMES} tie{SHARE}\.)?",
+        text,
     ):
         for cost in re.findall("time|bytes|rounds|gradients", words):
-            claims[cost] = claim_of(names, is_all, count, contests(truth[cost], "graph"))
+            among = contests(truth[cost], "graph")
+            (ties if words.startswith("tie") else claims)[cost] = claim_of(names, is_all, count, among)
+            if tie[0]:
+                ties[cost] = claim_of(*tie, among)
     assert set(claims) <= set(costs)
     for cost in costs:
         check_lead(claims.get(cost), contests(truth[cost], "graph"))
-    seen["tie"] += any(len(names) > 1 for names, _ in claims.values())
+        check_ties(ties.get(cost), contests(truth[cost], "graph"))
+    seen["tie"] += bool(ties)
     if factor := re.search(r"([A-C]) needs (at least )?([\d.]+) times as (?:long|many)", text):
         (cells,) = contests(truth[costs[0]], "graph")
         ratio = cells["true"][factor[1]] / cells["true"].min()
@@ -141,12 +151,19 @@ def check_methods(text, truth, costs, seen):
 
 
 def check_graphs(text, truth, costs, seen):
-    assert re.findall(r"By (\w+), the (?:best graph|runs do not decide between the graphs)", text) == costs[:2]
+    assert (
+        re.findall(
+            r"By (\w+), the (?:best graph|graphs|runs do not decide between the graphs)", text.replace("some of ", "")
+        )
+        == costs[:2]
+    )
     for cost in costs[:2]:
         among, claim = contests(truth[cost], "method"), None
         if found := re.search(rf"By {cost}, the best graphs? (?:is|are) {NAMES}(?:, each)?{SHARE}", text):
             claim = claim_of(*found.groups(), among)
         check_lead(claim, among)
+        tie = re.search(rf"By {cost}, [^.]*the graphs {NAMES} tie as the best{SHARE}", text)
+        check_ties(tie and claim_of(*tie.groups(), among), among)
         seen["graph"] += bool(claim)
     among, worst = contests(truth[costs[0]], "method"), []
     if found := re.search(rf"the worst is {NAMES}", text):
@@ -159,12 +176,13 @@ def check_graphs(text, truth, costs, seen):
 
 
 def check_fastest(text, cells):
-    said = re.search(r"Fastest of all: (.*?)\.", text)
+    said = re.search(r"Fastest of all(?:, in a tie)?: (.*?)\.", text)
     named = []
     if said:
         for methods, graph in re.findall(r"([^;]+) on (\w+)", said[1]):
             named += [(graph, method) for method in re.findall(r"[A-C]", methods)]
     winners = sure_winners(cells.set_axis([" ".join(key) for key in cells.index]))
+    assert ("in a tie" in text) == (len(winners) > 1)
     assert {" ".join(key) for key in named} <= set(winners) and len(named) >= min(len(winners), 3)
 
 

@@ -32,7 +32,13 @@ def labels(text):
     return {run.experiment.algorithm["name"]: run.experiment.label for run in grid.load(study_file(text)).runs}
 
 
-@pytest.mark.parametrize("label", [3, "", " ", "two\nlines", ["a"]])
+@pytest.mark.parametrize("label", ["Algorithm\u00a01", "8\u2009bits"])
+def test_a_label_may_have_any_kind_of_space(label):
+    e = decentral.configure(algorithm={"name": "nids", "label": label}, graph={"topology": "ring:4", "label": label})
+    assert e.label == e.graph.label == label
+
+
+@pytest.mark.parametrize("label", [3, "", " ", "two\nlines", "a\tb", "a\u2028b", "a\x85b", ["a"]])
 def test_a_label_is_one_line_of_text(label):
     with pytest.raises(ConfigError, match="algorithm.label = .*one line of text"):
         parse({"algorithm": FIXED | {"label": label}})
