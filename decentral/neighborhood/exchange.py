@@ -241,31 +241,32 @@ class Exchanges(Traffic):
         self._round = k
         if silent is not None:
             silent = self._checked_mask(messages, silent)
+            assert isinstance(exchange, WithSilence)
             exchange.announce(messages, silent)
             self.has_silence = True
         exchange.start(messages)  # On a GPU it raises NonFiniteError before anything is sent.
         exchange.under_way = True
-        transmissions = self.sending
-        nbytes = exchange.wire_bytes
-        if second_part:
-            nbytes -= HEADER
-        else:
+        self._count_exchange(exchange, messages, second_part, silent)
+        return StartedExchange(messages, exchange)
+
+    def _count_exchange(self, exchange: Exchange, messages: Messages, second_part: bool, silent: Array | None) -> None:
+        header = 0 if second_part else HEADER
+        nbytes = exchange.wire_bytes - HEADER + header
+        if not second_part:
             self.begun += 1
+        transmissions = self.sending
         if self.meter is not None or silent is not None:
             arcs = arcs_in(self.now.graph, self.graph)[self.arcs] if self.sending_arcs is None else self.sending_arcs
-        if silent is not None:
-            is_silent = self._is_silent(arcs, messages, silent)
-            header = 0 if second_part else HEADER
-            self.wire_bytes += header * self._transmit(arcs[is_silent], header, second_part)
-            transmissions = self._transmit(arcs[~is_silent], nbytes, second_part)
-        elif self.meter is not None:
+            if silent is not None:
+                is_silent = self._is_silent(arcs, messages, silent)
+                self.wire_bytes += header * self._transmit(arcs[is_silent], header, second_part)
+                arcs = arcs[~is_silent]
             transmissions = self._transmit(arcs, nbytes, second_part)
         self.wire_bytes += transmissions * nbytes
         self.ideal_bits += transmissions * exchange.ideal_bits
         if exchange.sent:
             self._count_sent(exchange.sent)
         self.vectors += len(messages)
-        return StartedExchange(messages, exchange)
 
     def _transmit(self, arcs: Array, nbytes: int, second_part: bool) -> int:
         """Note a message on each of these arcs in the meter, and return the number of transmissions."""
