@@ -256,7 +256,6 @@ def rounds(
     adapt(oracle, method)
     gradients = for_method(oracle, method, hood)
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
-    hood.keeps_replicas = any(kind in ("known", "arcs") for _, kind, _ in rows(state))
     if block:
         history = extrapolation.empty_history(state)
         state = extrapolation.with_history(state, history)
@@ -282,6 +281,8 @@ def rounds(
             ratio = schedule.at(k) / schedule.at(max(k - 1, setup.first))
             if ratio != 1:
                 hood.later(partial(follow_step, method, state, ratio, hood))
+        if hood.every is not None:
+            hood.keeps_replicas = any(kind in ("known", "arcs") for _, kind, _ in rows(state))
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
