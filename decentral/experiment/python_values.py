@@ -36,7 +36,7 @@ def plain(value: Any, key: str = "", keeps_objects: bool = False, what: str = "t
     and tasks get names. Paths and dates become text.
 
     Args:
-        keeps_objects: Whether arrays, graphs and other objects stay as they are, for a caller that saves them to files.
+        keeps_objects: Whether NumPy's values, graphs and other objects stay as they are, for a caller that saves them to files.
         what: What holds the value, for the message about a limit.
 
     Raises:
@@ -54,8 +54,6 @@ class _Conversion:
     tasks: dict[str, Task] = dataclasses.field(default_factory=dict)
 
     def of(self, value: Any, key: str, depth: int) -> Any:
-        if isinstance(value, np.number | np.bool_ | np.str_) and not isinstance(value, np.timedelta64):
-            value = value.item()
         if isinstance(value, int) and abs(value) >= 10**MAX_DIGITS:
             raise ConfigError(f"{self.what} has a number of more than {MAX_DIGITS} digits")
         if depth > MAX_DEPTH + 1:  # The code that copies, hashes and writes a configuration is recursive.
@@ -67,8 +65,6 @@ class _Conversion:
             raise ConfigError(f"{key} has None, which a configuration cannot store: leave it out. {BIND_IT}")
         if value is None:
             return None
-        if isinstance(value, np.ndarray) and not self.keeps_objects:
-            return self.of(value.tolist(), key, depth)
         if callable(value):
             if is_argument or key.rpartition(".")[2] not in TAKE_CODE:
                 raise _refusal(key, f"the class or function {objects.own_name(value)}", is_argument)
@@ -79,6 +75,8 @@ class _Conversion:
             return self._of_container(value, key, depth)
         if self.keeps_objects:
             return value
+        if isinstance(value, np.ndarray | np.generic) and value.dtype.kind not in "mM" and value.dtype != np.longdouble:
+            return self.of(value.tolist(), key, depth)
         return self._of_object(value, key, is_argument)
 
     def _of_container(self, value: Mapping[Any, Any] | Sequence[Any], key: str, depth: int) -> Any:

@@ -57,7 +57,21 @@ def test_all_entry_points_convert_alike(given, expected):
 
 @pytest.mark.parametrize(
     "value",
-    [np.tanh, np.float32, {1}, Noise.none, slice(2), b"a", 1j, Quantize(), {0: 1}, {(0, 1): 1}, [None], {"a": None}],
+    [
+        np.tanh,
+        np.float32,
+        {1},
+        Noise.none,
+        slice(2),
+        b"a",
+        1j,
+        np.datetime64(1, "ns"),
+        Quantize(),
+        {0: 1},
+        {(0, 1): 1},
+        [None],
+        {"a": None},
+    ],
     ids=repr,
 )
 def test_what_would_change_is_refused_everywhere(value):
