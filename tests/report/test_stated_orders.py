@@ -176,7 +176,7 @@ def check_graphs(text, truth, costs, seen):
 
 
 def check_fastest(text, cells):
-    said = re.search(r"Fastest of all(?:, in a tie)?: (.*?)\.", text)
+    said = re.search(r"Fastest of all: (.*?)\.", text)
     named = []
     if said:
         for methods, graph in re.findall(r"([^;]+) on (\w+)", said[1]):

@@ -227,7 +227,7 @@ def _fastest(rows: Sequence[Row]) -> list[str]:
     if not parts:
         return []
     tie = ", in a tie" if len(fastest) > 1 else ""
-    return [f"Fastest of all{tie}: {'; '.join(parts)}."]
+    return [f"Fastest of all: {'; '.join(parts)}{tie}."]
 
 
 def _other_target_of_tuning(rows: Sequence[Row], to: Mapping[str, float]) -> Mapping[str, float]:
