@@ -102,7 +102,7 @@ def contests(cells, level):
 def check_lead(claim, among):
     """Check a claim, which is None or (names, wins), against the contests that it is about."""
     wins = Counter(name for cells in among for name in sure_winners(cells) if len(sure_winners(cells)) == 1)
-    if not wins:
+    if not wins or max(wins.values()) < max(ties_in(among).values(), default=0):
         assert claim is None
         return
     most = max(wins.values())
@@ -111,9 +111,15 @@ def check_lead(claim, among):
         assert sum(cells["true"][name] < 1.05 * cells["true"].min() for cells in among) >= most
 
 
+def ties_in(among):
+    return Counter(tuple(sorted(winners)) for winners in map(sure_winners, among) if len(winners) > 1)
+
+
 def check_ties(claim, among):
-    ties = [winners for winners in map(sure_winners, among) if len(winners) > 1]
-    assert claim == ((sorted({name for tie in ties for name in tie}), len(ties)) if ties else None)
+    if ties := ties_in(among):
+        assert ties[tuple(claim[0])] == claim[1] == max(ties.values())
+    else:
+        assert claim is None
 
 
 def claim_of(names, is_all, count, among):
@@ -126,7 +132,7 @@ def claim_of(names, is_all, count, among):
 def check_methods(text, truth, costs, seen):
     claims, ties = {}, {}
     for names, words, is_all, count, *tie in re.findall(
-        rf"{NAMES} (?:each )?((?:needs?|tie for) the (?:least|fewest) [a-z, ]+?){SHARE}\.(?: (?:Some of )?{NAMES} tie{SHARE}\.)?",
+        rf"{NAMES} (?:each )?((?:needs?|tie for) the (?:least|fewest) [a-z, ]+?){SHARE}\.(?: {NAMES} tie{SHARE}\.)?",
         text,
     ):
         for cost in re.findall("time|bytes|rounds|gradients", words):
@@ -151,18 +157,14 @@ def check_methods(text, truth, costs, seen):
 
 
 def check_graphs(text, truth, costs, seen):
-    assert (
-        re.findall(
-            r"By (\w+), the (?:best graph|graphs|runs do not decide between the graphs)", text.replace("some of ", "")
-        )
-        == costs[:2]
-    )
+    openings = "the best graph|the runs do not decide between the graphs|[a-z, ]+ tie as best"
+    assert re.findall(rf"By (\w+), (?:{openings})", text) == costs[:2]
     for cost in costs[:2]:
         among, claim = contests(truth[cost], "method"), None
         if found := re.search(rf"By {cost}, the best graphs? (?:is|are) {NAMES}(?:, each)?{SHARE}", text):
             claim = claim_of(*found.groups(), among)
         check_lead(claim, among)
-        tie = re.search(rf"By {cost}, [^.]*the graphs {NAMES} tie as the best{SHARE}", text)
+        tie = re.search(rf"By {cost}, (?:the best [^.]*? methods, and )?{NAMES} tie as best{SHARE}", text)
         check_ties(tie and claim_of(*tie.groups(), among), among)
         seen["graph"] += bool(claim)
     among, worst = contests(truth[costs[0]], "method"), []

@@ -75,8 +75,7 @@ def _sentence(noun: str, lead: Lead, worst: Sequence[str]) -> str:
     elif lead.names:
         clauses.append(f"the best graphs are {listed(lead.names)}, each{share}")
     if lead.ties:
-        some = "some of " if lead.ties_differ else ""
-        clauses.append(f"{some}the graphs {listed(lead.tied)} tie as the best{lead.share(lead.ties, 'for', 'methods')}")
+        clauses.append(f"{listed(lead.tied)} tie as best{lead.share(lead.ties, 'for', 'methods')}")
     if worst:
         clauses.append(f"the worst is {listed(worst)}")
     return f"By {noun}, {', and '.join(clauses)}."

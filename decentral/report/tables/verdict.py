@@ -32,13 +32,13 @@ class Lead:
     """The names that win the most of several contests, and those that tie for the first place.
 
     Attributes:
-        names: Those that win the most alone. If no contest has a winner or a tie, they are all that may win one.
+        names: Those that win the most alone, or none if a tie is more frequent. If no contest has a winner or a tie,
+            they are all that may win one.
         wins: How many contests each of them is sure to win.
         contests: How many there are.
         may_win_more: Whether one of the named may win a further contest, or tie in it.
-        tied: The names in any tie.
-        ties: How many contests end in a tie.
-        ties_differ: Whether not all of these have the same names.
+        tied: The names in the most frequent tie.
+        ties: How many contests end in that tie.
     """
 
     names: tuple[str, ...]
@@ -47,7 +47,6 @@ class Lead:
     may_win_more: bool = False
     tied: tuple[str, ...] = ()
     ties: int = 0
-    ties_differ: bool = False
 
     @property
     def is_decided(self) -> bool:
@@ -68,7 +67,7 @@ class Lead:
         settings = "in", "settings"
         if all(key.startswith("graph.") for row in rows for key in row.group.place):
             settings = "on", "graphs"
-        tied = f"Some of {listed(self.tied)}" if self.ties_differ else listed(self.tied)
+        tied = listed(self.tied)
         if not self.wins:
             return f"{tied} tie for {what}{self.share(self.ties, *settings)}."
         verb = singular if len(self.names) == 1 else f"each {plural}"
@@ -80,15 +79,17 @@ class Lead:
 
 def lead_in(standings: Sequence[Standing]) -> Lead:
     wins = Counter(one.best[0] for one in standings if len(one.best) == 1)
-    ties = [frozenset(one.best) for one in standings if len(one.best) > 1]
+    ties = Counter(tuple(sorted(one.best)) for one in standings if len(one.best) > 1)
     if not wins and not ties:
         contenders = {name for one in standings for name in one.contenders}
         return Lead(tuple(sorted(contenders)), 0, len(standings))
+    tied = max(sorted(ties), key=ties.__getitem__, default=())
     most = max(wins.values(), default=0)
-    names = sorted(name for name, count in wins.items() if count == most)
-    tied = sorted({name for tie in ties for name in tie})
+    if most < ties[tied]:
+        most = 0
+    names = tuple(sorted(name for name, count in wins.items() if count == most))
     may_win_more = any(name in one.contenders and name not in one.best for one in standings for name in names + tied)
-    return Lead(tuple(names), most, len(standings), may_win_more, tuple(tied), len(ties), len(set(ties)) > 1)
+    return Lead(names, most, len(standings), may_win_more, tied, ties[tied])
 
 
 def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
