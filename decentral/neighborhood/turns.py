@@ -99,7 +99,8 @@ class Turns(Layout):
             layout.sending = len(layout.sending_arcs)
             layout.idle = {"known": ~who[layout.known], "arcs": ~is_used}
             # An unused arc leads back to its tail, so it adds nothing to a disagreement.
-            layout.head = np.where(self.give(is_used), layout.head, layout.tail)
+            unused = self.give(np.flatnonzero(~is_used))
+            layout.head[unused] = layout.tail[unused]
         return layout
 
     def _turn_with_failures(self, k: int) -> None:

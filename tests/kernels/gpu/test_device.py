@@ -476,6 +476,21 @@ def test_a_random_start_a_schedule_and_a_nonsmooth_term(cuda, tmp_path, table):
     assert np.abs(other.x).max() == 0.2
 
 
+def test_silent_and_resting_agents(cuda, tmp_path):
+    class Quiet(algorithms.ChocoSGD):
+        def round(self, s, k, hood, oracle):
+            hood.rest(1 + hood.agents % 2)
+            s.x -= self.step_size * oracle(s.memory, s.x, k)
+            change = hood.to_neighbors(self.compressor, s.x, k, minus=s.xh)
+            s.x -= 0.3 * hood.exchange(change, onto=s.xh, then=hood.disagreement, silent=hood.agents == k % 3)
+            return s
+
+    table = {"name": Quiet, "step_size": 0.05, "mixing_step": 0.3}
+    one, other = (run_of(experiment(tmp_path / name, device=name, algorithm=table)) for name in ("cpu", "cuda"))
+    np.testing.assert_allclose(one.x, other.x, atol=1e-12)
+    assert one.row["wire_bytes"] == other.row["wire_bytes"]
+
+
 def test_a_run_counts_what_it_clips(cuda, tmp_path):
     """Also across a stop: what was counted on the device is in the checkpoint, and the count goes on from there."""
     table = {"name": "dpdc3", "compressor": {"name": "absolute"}, "scale_decay": 0.5}
