@@ -88,7 +88,7 @@ def files():
 def resume(disks=USUAL, keys=KEYS, first=None):
     """Every disk ends with the models of one process, and with the parts of its own ranks."""
     watch = Watch()
-    folder = run(disks, keys, resume=True, watch=watch).folder
+    folder = Path("results", run(disks, keys, resume=True, watch=watch).folder.name)
     if ranks.rank:
         return
     assert first in (None, watch.first), watch.first
@@ -330,10 +330,10 @@ def best_attempt():
     assert outcome.status == "diverged" and outcome.rounds == outcome.row["round"] >= 512
     if ranks.rank == 0:
         for disk in "bc":
-            copy = disk / outcome.folder
+            copy = disk / Path("results", outcome.folder.name)
             assert read_run_record(copy).kept_restart == 0
             np.testing.assert_allclose(read_arrays(copy / "final.npz")["x"][0], outcome.x.mean(axis=0), rtol=1e-12)
-            assert (copy / "trace.csv").read_bytes() == ("a" / outcome.folder / "trace.csv").read_bytes()
+            assert (copy / "trace.csv").read_bytes() == (outcome.folder / "trace.csv").read_bytes()
 
 
 if __name__ == "__main__":

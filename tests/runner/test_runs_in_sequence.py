@@ -9,11 +9,13 @@ import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import decentral
 from decentral.algorithms.exact_diffusion import NIDS
 from decentral.errors import RunWarning
+from decentral.linear_model import Ridge
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
 from decentral.runner.running import user_log
@@ -128,6 +130,15 @@ def test_a_signal_ends_a_study_and_a_tuning(call, number, error):
             decentral.run_study(keys | {"study": {"seeds": 2}}, workers=1, quiet=True)
     assert error is KeyboardInterrupt or raised.value.code == 143
     assert len(list(Path("results").glob("**/checkpoint"))) == 1
+
+
+@pytest.mark.parametrize(("number", "error"), RAISED.items())
+@pytest.mark.parametrize("moment", ["start", "stop"])
+def test_a_signal_ends_a_fit(moment, number, error, monkeypatch):
+    monkeypatch.setattr(Silent, moment, lambda *_: signal.raise_signal(number))
+    X = np.random.default_rng(0).normal(size=(40, 2))
+    with pytest.raises(error):
+        Ridge(algorithm="nids").fit(X, X[:, 0])
 
 
 def test_a_signal_in_the_last_round_of_a_worker_starts_no_other_run(monkeypatch):
