@@ -3,7 +3,6 @@
 from pathlib import Path
 
 import numpy as np
-import pytest
 
 import decentral
 from decentral.report.tables.comparison import compared
@@ -14,13 +13,22 @@ CASES = [{"algorithm": {"name": name, "step_size": step}} for name, step in (("n
 REFUSED = {"algorithm": {"name": "lead", "step_size": 0.1, "compressor": {"name": "top-k", "k": 99}}}
 
 
-@pytest.mark.parametrize("data", [lambda: (X, Y), {"path": "rows.csv"}], ids=["function", "file"])
-def test_a_refused_method_changes_no_verdict(data, tmp_path, monkeypatch):
+def test_a_refused_seed_leaves_the_methods_ranked(tmp_path):
+    def data(seed):
+        return [(X, Y), (X, Y)][seed]
+
+    keys = {"graph": "ring:4", "data": data, "rounds": 2000, "target": {"grad_norm_sq": 1e-4}, "out": tmp_path}
+    frame = decentral.run_study(keys | {"study": {"cases": CASES, "seeds": 3}}, workers=1, quiet=True)
+    assert frame["reached"].sum() == 4 and len(frame) == 6
+    assert compared(frame.attrs["folder"]).verdict().startswith("NIDS needs the fewest")
+
+
+def test_a_refused_method_changes_no_verdict(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("rows.csv").write_text(
         "a,b,label\n" + "".join(f"{a},{b},{y:d}\n" for (a, b), y in zip(X, Y.tolist(), strict=True))
     )
-    keys = {"graph": "ring:4", "data": data, "rounds": 2000, "target": {"grad_norm_sq": 1e-4}}
+    keys = {"graph": "ring:4", "data": {"path": "rows.csv"}, "rounds": 2000, "target": {"grad_norm_sq": 1e-4}}
     verdicts = []
     for cases in CASES, [*CASES, REFUSED]:
         frame = decentral.run_study(keys | {"study": {"cases": cases}}, workers=1, quiet=True)

@@ -98,6 +98,7 @@ def test_a_signal_ends_a_loop_over_runs_after_the_checkpoint(number, error, roun
     with pytest.raises(error) as raised:
         for seed in range(2):
             decentral.run(JOB | {"seed": seed, "rounds": rounds}, watch=Signals(number))
+            pytest.fail("the stopped run has returned")
     assert error is KeyboardInterrupt or raised.value.code == 143
     [folder] = Path("results").glob("run-*")
     assert list(folder.glob("checkpoint/*"))
