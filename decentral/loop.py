@@ -281,8 +281,7 @@ def rounds(
             ratio = schedule.at(k) / schedule.at(max(k - 1, setup.first))
             if ratio != 1:
                 hood.later(partial(follow_step, method, state, ratio, hood))
-        if hood.every is not None:
-            hood.keeps_replicas = any(kind in ("known", "arcs") for _, kind, _ in rows(state))
+        hood.keeps_replicas = hood.every is not None and _has_replicas(state)
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
@@ -301,6 +300,10 @@ def rounds(
 def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:
     """Return the method with its step size of round k."""
     return replace(method, step_size=method.step_size * schedule.at(k))
+
+
+def _has_replicas(state: Any) -> bool:
+    return any(kind in ("known", "arcs") for _, kind, _ in rows(state))
 
 
 def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Oracle) -> Callable[[Any], None]:

@@ -32,7 +32,7 @@ class Turns(Layout):
     asynchronous = False
     """If true, the layout keeps the arcs that fail in a round, and the method handles them with `unless_lost`."""
     keeps_replicas = False
-    """Whether the method's state has known rows or arcs. The layout then keeps its shape while agents rest."""
+    """Whether agents rest while the method's state has known rows or arcs. The layout then keeps its shape."""
     meter: Meter | None = None
     """It counts the traffic of each arc, if lost messages are sent again or the modelled time needs it."""
     defers = False
