@@ -19,6 +19,7 @@ from results.language_model import setting, task
 from results.language_model.search import Settings
 
 JOIN = "join"
+DDP = "DDP"
 POWER_SGD = "DDP with PowerSGD"
 COMPRESS = "DDP with compress"
 JOIN_KEYS = ("exchange", "parts", "delay", "compressor", "dual_step", "outer_momentum")
@@ -47,7 +48,7 @@ class Clock(Silent):
 
 
 class UnderDDP:
-    """A model whose gradients are averaged by a hook of DDP."""
+    """A model whose gradients are averaged by DDP, or by a hook of it."""
 
     def __init__(self, model: torch.nn.Module, hook: str, settings: Settings) -> None:
         # One bucket pays the latencies once. All ranks have the same weights already.
@@ -59,7 +60,7 @@ class UnderDDP:
             state = PowerSGDState(None, settings["rank"], start_powerSGD_iter=FIRST_STEPS)
             self.module.register_comm_hook(state, powerSGD_hook)
             self.hook_state = [state.error_dict, state.q_memory_dict]
-        else:
+        elif hook == COMPRESS:
             decentral.torch.compress(self.module, bits=settings["bits"])
 
     def mean_model(self) -> torch.nn.Module:
@@ -79,7 +80,7 @@ class Joined:
     def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, settings: Settings) -> None:
         self.module = model
         keys = {key: settings[key] for key in JOIN_KEYS if key in settings}
-        peers = decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys)
+        peers = decentral.torch.join(model, optimizer, **keys)
         self.mean_model = partial(peers.average, stale=True)
         self.save = peers.save
         self.close = peers.close

@@ -8,7 +8,7 @@ import numpy as np
 from matplotlib.figure import Figure
 
 from results.build import band, markdown, median, median_curve, save
-from results.language_model import fine_tuning, limits, measured, methods, modelled, setting
+from results.language_model import equal_steps, fine_tuning, limits, measured, methods, modelled, setting
 from results.language_model.methods import Method
 from results.language_model.search import Entry, Settings
 
@@ -33,6 +33,12 @@ def equal_seconds() -> str:
     runs[modelled.UNTUNED] = methods.COMMON, modelled.untuned()
     runs[modelled.HALVED] = methods.COMMON, modelled.halved()
     return modelled_table(runs, modelled.loss_of)
+
+
+def calls_of_join() -> str:
+    losses = equal_steps.losses()
+    rows = [[label, band(values, ".2f"), against(values, losses["DDP"])] for label, values in losses.items()]
+    return markdown(["DDP, or the arguments of `join`", "test loss", "against the first row"], rows)
 
 
 def short_fine_tuning() -> str:

@@ -23,6 +23,7 @@ PACKAGES_BY_SITE = (
 VOCABULARY = 1024
 LENGTH = 32
 ROWS_PER_SITE = 5200
+"""All sites have fewer if the text of one is shorter, as in Python 3.14."""
 VALIDATION_ROWS = slice(0, 150)
 TEST_ROWS = slice(150, 300)
 TRAINING_ROWS = slice(300, None)
@@ -54,11 +55,12 @@ def rows_by_site() -> torch.Tensor:
         counts.update(text)
     words = sorted(dict(counts.most_common(VOCABULARY - 1)))
     ids = {word: number for number, word in enumerate(words, 1)}
+    rows = min(map(len, texts)) // LENGTH
     sites = []
     for text in texts:
-        encoded = torch.tensor([ids.get(word, 0) for word in text])
-        sites.append(encoded.view(ROWS_PER_SITE, LENGTH))
-    order = torch.randperm(ROWS_PER_SITE, generator=torch.Generator().manual_seed(0))
+        encoded = torch.tensor([ids.get(word, 0) for word in text[: rows * LENGTH]])
+        sites.append(encoded.view(rows, LENGTH))
+    order = torch.randperm(rows, generator=torch.Generator().manual_seed(0))
     return torch.stack(sites)[:, order]
 
 

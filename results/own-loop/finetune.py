@@ -38,9 +38,7 @@ CSV = Path(__file__).with_suffix(".csv")
 RANKS, BATCH, STEPS, SEED = 8, 8, 100, 0
 PIXELS, TEST_IMAGES = 64, 4000
 LEARNING_RATE, WARM_UP = 5e-4, 10
-RECOMMENDED = {"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "exchange": "mean", "parts": 6, "delay": 2}
-"""The arguments of `join` that the manual recommends."""
-ARGUMENTS = {"lt-admm-cc-inner": RECOMMENDED, "lt-admm-cc-inner:1": RECOMMENDED | {"parts": 1, "delay": 1}}
+ARGUMENTS = {"mean": {"exchange": "mean"}, "mean:6": {"exchange": "mean", "parts": 6, "delay": 2}}
 MEAN = torch.tensor([0.485, 0.456, 0.406]).view(3, 1, 1)
 DEVIATION = torch.tensor([0.229, 0.224, 0.225]).view(3, 1, 1)
 """The colors of ImageNet, which the weights expect."""
@@ -65,9 +63,9 @@ class Run(NamedTuple):
 
 
 RUNS = [
-    Run("fashion-mnist", "lt-admm-cc-inner"),
-    Run("fashion-mnist", "lt-admm-cc-inner", learning_rate=LEARNING_RATE / 2),
-    Run("fashion-mnist", "lt-admm-cc-inner:1"),
+    Run("fashion-mnist", "mean:6"),
+    Run("fashion-mnist", "mean:6", learning_rate=LEARNING_RATE / 2),
+    Run("fashion-mnist", "mean"),
     *(Run("fashion-mnist", method) for method in ("pairs", "all-reduce", "compress:2")),
     *(Run("cifar-10", method) for method in ("pairs", "all-reduce", "compress:2", "primal-dual", "compress:4")),
     Run("cifar-10", "all-reduce", "per rank"),

@@ -30,8 +30,8 @@ FINE_TUNED = {
     "all-reduce": "all-reduce",
     "compress:4": "`compress`, 4 bits (ours)",
     "compress:2": "`compress`, 2 bits (ours)",
-    "lt-admm-cc-inner": "`join`, LT-ADMM-CC as recommended (ours)",
-    "lt-admm-cc-inner:1": "`join`, LT-ADMM-CC with `parts=1`, `delay=1` (ours)",
+    "mean:6": '`join`, `exchange="mean"`, `parts=6`, `delay=2` (ours)',
+    "mean": '`join`, `exchange="mean"` (ours)',
     "pairs": "`join`, `pairs` (ours)",
     "primal-dual": "`join`, `primal-dual` (ours)",
 }
