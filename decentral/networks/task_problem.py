@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from itertools import chain, count
@@ -279,10 +279,7 @@ class TaskProblem(NeuralProblem):
         batches = [batch]
         if len(request.micro_batches) > 1:
             batches = batch
-        timing: AbstractContextManager[None] = nullcontext()
-        if steps := self._measured.get(self.shares[i].agent):
-            timing = steps.timing(len(request.indices), self.device)
-        with timing, self.model.holding(tensor_of(x)[i], buffers, training=True):
+        with self.model.holding(tensor_of(x)[i], buffers, training=True):
             yield self.terms(batches, request)
             self.training_mode.save(buffers)
 

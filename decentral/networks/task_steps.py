@@ -3,20 +3,13 @@
 from __future__ import annotations
 
 import math
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 from decentral.networks.tensors import import_torch
 
-if TYPE_CHECKING:
-    from decentral.kernels.devices import Device
-
 ABSENT = -math.inf
 """It stands for no value. So a maximum over the ranks gathers the agents' values, without any rounding."""
-TIMED = 8
-"""So many gradients of an agent are timed. The fastest counts, because the first ones and a busy machine are slow."""
 
 
 class Steps:
@@ -24,8 +17,6 @@ class Steps:
 
     def __init__(self) -> None:
         self.measures_norm = False
-        self.seconds_per_sample = math.inf
-        self._timed = 0
         self._made = 0
         self._has_learned = False
         self._losses: list[Any] = []
@@ -35,17 +26,6 @@ class Steps:
         self._loss_sum = loss_sum
         self._loss_count = loss_count
         self._norms: Any = None
-
-    @contextmanager
-    def timing(self, samples: int, device: Device | None) -> Iterator[None]:
-        """Time a gradient of so many samples, if it is one of the first. On a GPU that waits for the device."""
-        if self._timed == TIMED:
-            yield
-            return
-        self._timed += 1
-        began = _seconds(device)
-        yield
-        self.seconds_per_sample = min(self.seconds_per_sample, (_seconds(device) - began) / samples)
 
     def note(self, losses: list[Any], gradient: Sequence[Any]) -> None:
         """Note a step by the weighted losses of its micro-batches, and the tensors of its gradient."""
@@ -72,9 +52,3 @@ class Steps:
         if math.isnan(norm):  # MPI leaves a maximum with NaN undefined.
             norm = math.inf
         return [self._loss_sum, self._loss_count, norm, 0 if self._has_learned else self._made]
-
-
-def _seconds(device: Device | None) -> float:
-    if device is not None:
-        device.wait()
-    return time.perf_counter()

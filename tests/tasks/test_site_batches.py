@@ -1,7 +1,5 @@
-"""A batch size for each site: the samples, the optimum, the modelled time, and the advice."""
+"""A batch size for each site: the samples, the optimum and the modelled time."""
 
-import re
-import time
 from collections import Counter
 
 import numpy as np
@@ -11,7 +9,7 @@ from torch import nn
 
 import decentral
 from decentral import cli
-from decentral.errors import ConfigError, RunWarning
+from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
 from decentral.torch import Task
@@ -142,19 +140,6 @@ def test_the_clock_a_replay_and_show_charge_each_site_its_batch(tmp_path, capsys
     assert cli.main(["show", str(plain.folder / "config.toml"), "--network", "1000Gbit,0ms", "--t-g", "0.5"]) == 0
     shown = capsys.readouterr().out
     assert "batches    17, 2, 5" in shown and "8.5 s" in shown
-
-
-def test_a_slow_site_is_told_the_batches_that_even_it_out():
-    def slow_loss(model, batch):
-        if model.training:
-            time.sleep(len(batch[0]) * [0.004, 0.016, 0.004][batch[2][0]])
-        return loss(model, batch)
-
-    task = Task(nn.Linear(2, 1).double(), site, loss=slow_loss)
-    with pytest.warns(RunWarning, match="on agent 1 and .* all agents wait for the slowest") as said:
-        decentral.run(configured({"batch": 16}, task=task, rounds=8))
-    [advised] = re.findall(r"estimator.batch = \[(.*)\]", " ".join(str(warning.message) for warning in said))
-    assert advised == "16, 4, 16"
 
 
 @pytest.mark.core

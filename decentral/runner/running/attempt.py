@@ -143,7 +143,7 @@ class Attempt:
         self.first_row: Row = ledger.past.first_row
         self.last_row: Row = {}
         log_every = log_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
-        self.training = TrainingLog(setup, self.ranks, log_every, setup.graph.n_agents + len(experiment.gone))
+        self.training = TrainingLog(setup, self.ranks, log_every)
 
         self.clock: Clock | None = None
         if self.hood.meter is not None:

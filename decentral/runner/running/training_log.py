@@ -12,8 +12,7 @@ from decentral.errors import several
 from decentral.loop import Setup
 from decentral.metrics.running_statistics import own_samples
 from decentral.neighborhood.ranks import Ranks
-from decentral.networks.task_steps import ABSENT, TIMED, Steps
-from decentral.runner.judging import uneven_sites
+from decentral.networks.task_steps import ABSENT, Steps
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
@@ -26,8 +25,7 @@ IDLE_STEPS = 8
 class TrainingLog:
     """Measures on each rank, and makes rows once the ranks have exchanged their values. Without a task it does nothing."""
 
-    def __init__(self, setup: Setup, ranks: Ranks, every: int, everybody: int):
-        """`everybody` is the number of agents, including the lost ones."""
+    def __init__(self, setup: Setup, ranks: Ranks, every: int):
         self.setup, self.ranks, self.every = setup, ranks, every
         self.warnings: list[str] = []
         self._agents: list[Steps] = []
@@ -35,14 +33,11 @@ class TrainingLog:
         self._unsent: dict[int, Array] = {}  # by round
         self._in_flight: tuple[list[int], Callable[[], Array]] | None = None
         self._idle: set[int] = set()
-        self._everybody = everybody
-        self._speeds_due: int | None = None  # the round after which the agents' speeds are compared
 
     def begin(self, k: int, start: Checkpoint | None) -> None:
         """Measure the steps from round k on."""
         if hasattr(self.setup.problem, "measure_steps"):
             self._agents = self.setup.problem.measure_steps()
-            self._speeds_due = k + TIMED
         for index, steps in zip(self.setup.hood.agents, self._agents, strict=False):
             steps.measures_norm = (k + 1) % self.every == 0
             if start and start.training:
@@ -50,21 +45,12 @@ class TrainingLog:
 
     def after_round(self, k: int) -> None:
         """Take this rank's values for a row, if one is due. COLLECTIVE."""
-        if k == self._speeds_due:
-            self._compare_speeds()
         if self._agents and k % self.every == 0:
             self._unsent[k] = self._table()
             for steps in self._agents:
                 steps.begin_row()
         for steps in self._agents:
             steps.measures_norm = (k + 1) % self.every == 0
-
-    def _compare_speeds(self) -> None:
-        self._speeds_due = None
-        own_seconds = [steps.seconds_per_sample for steps in self._agents]
-        if advice := uneven_sites.advice(self.setup, own_seconds, self._everybody):
-            self.warnings.append(advice)
-            log.warning(advice)
 
     def _table(self) -> Array:
         """Return `Steps.read` and the weight of each agent, which are `ABSENT` for those of other ranks."""
