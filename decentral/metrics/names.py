@@ -40,7 +40,7 @@ GRADIENTS = ("grad_norm_sq", "grad_norm_sq_worst")
 GAPS = ("gap", "gap_worst")
 """Metrics that need F*."""
 TEST_GROUPS = ("test", "test_agents", "test_worst")
-"""For a task: its test loss and all its own metrics, of x̄ or of the agents' models. Without a test set, its loss."""
+"""For a task: its test loss and all its own metrics, of x̄ alone or also of the agents' models. Without a test set, its loss."""
 OF_MEAN = ("grad_norm_sq", "consensus", "gap", "loss", "error_rate")
 """The metrics that need x̄, besides those on the test set."""
 COMPRESSION_ERROR = "compression_error"

@@ -180,13 +180,13 @@ class TaskKind(ModuleKind):
     # --- metrics ---
 
     def columns(self, e: Configuration, problem: TaskProblem, dataset: Dataset | None) -> tuple[str, ...]:
-        """The task's metrics take the place of the `TEST_GROUPS`."""
+        """The task's metrics take the place of the `TEST_GROUPS`. Those of the agents come with the mean model's."""
         if problem.lacks_test_samples:
             raise ProblemError("Task: test has no samples for any agent: give some, or leave out test")
         if "error_rate" in e.metrics:
             raise ConfigError('metric "error_rate" is not defined for a task: compute the error in Task(metrics=...)')
         names = [f"test_{name}" for name in problem.test_names] or ["loss"]
-        groups = {group: [name + group.removeprefix("test") for name in names] for group in TEST_GROUPS}
+        groups = {group: names + [name + group.removeprefix("test") for name in names] for group in TEST_GROUPS}
         known = [*TEST_GROUPS, "test_perplexity", *(name for group in groups.values() for name in group)]
         columns: list[str] = []
         for metric in e.metrics:

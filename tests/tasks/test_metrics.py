@@ -67,6 +67,14 @@ def test_a_test_loss_that_is_never_a_number_leaves_its_cells_empty():
     assert "test_loss" not in outcome.row
 
 
+@pytest.mark.parametrize("whose", ["agents", "worst"])
+def test_the_metrics_of_the_agents_come_with_those_of_the_mean_model(whose):
+    usual = jobs.run("noisy").row
+    row = jobs.run("noisy", record={"metrics": [f"test_{whose}"]}).row
+    assert {f"test_loss_{whose}", f"test_accuracy_{whose}"} <= row.keys()
+    assert [row["test_loss"], row["test_accuracy"]] == [usual["test_loss"], usual["test_accuracy"]]
+
+
 @pytest.mark.parametrize("eval_batch", [3, 32])
 def test_scores_are_those_of_scikit_learn_and_the_worst_is_the_lowest(eval_batch):
     task = jobs.scored()
