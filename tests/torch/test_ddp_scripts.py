@@ -181,16 +181,27 @@ OTHER_CLIPPING = {
 @pytest.mark.parametrize("name", OTHER_CLIPPING)
 def test_other_clipping_is_refused_if_it_changes_a_gradient(name, capfd):
     clip = OTHER_CLIPPING[name]
+    reason = "cannot check" if name == "clip_grads_with_norm_" else "clips each rank's own gradient"
     model, optimizer = vector()
     with decentral.torch.join(model, optimizer) as peers:
         model[0].grad = torch.full((512,), -2.0)
         clip(list(model), 2.5)
         peers.steps = stock_clipping.FIRST_STEPS - 1
-        with pytest.raises(ConfigError, match=f"{name}.* clips each rank's own gradient"):
+        with pytest.raises(ConfigError, match=f"{name}.* {reason}"):
             clip(list(model), 1.5)
         peers.steps = stock_clipping.FIRST_STEPS * stock_clipping.CHECK_EVERY
         clip(list(model), 1.0)
-    assert ("clips each rank's own gradient" in capfd.readouterr().err) == (RANK == 0)
+    assert (reason in capfd.readouterr().err) == (RANK == 0)
+
+
+def test_a_mean_of_norms_is_refused_for_its_true_reason():
+    model, optimizer = vector()
+    with decentral.torch.join(model, optimizer) as peers:
+        model[0].grad = torch.full((512,), 2.0**RANK)
+        norm = peers.mean(nn.utils.get_total_norm([model[0].grad]))
+        with pytest.raises(ConfigError, match="such as a mean of the ranks' norms. join cannot check") as refusal:
+            nn.utils.clip_grads_with_norm_(model.parameters(), 1.0, norm)
+    assert "rare labels" not in str(refusal.value)
 
 
 def test_on_one_host_any_clipping_sees_the_mean():

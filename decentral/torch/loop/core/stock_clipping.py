@@ -25,6 +25,11 @@ FIRST_STEPS = 100
 not end a long training."""
 CHECK_EVERY = 31
 """Later, every so many steps are checked for a warning. A check makes the host wait for a GPU."""
+CLIPS_OWN = "clips each rank's own gradient under join, which suppresses rare labels"
+UNKNOWN_NORM = (
+    "clip_grads_with_norm_ was given another norm than the 2-norm of the same gradients, such as a mean of the ranks' "
+    "norms. join cannot check that it is the norm of the mean gradient, by which DistributedDataParallel clips"
+)
 
 
 def listed_tensors(given: Tensor | Iterable[Tensor]) -> list[Tensor]:
@@ -96,7 +101,8 @@ def clip_grad_norm(
     with training.gradients.averaged(parameters):
         norm = real(parameters, max_norm, norm_type, error_if_nonfinite, foreach)
     if training.ranks.size > 1:
-        _refuse_if_clipped(training, f"clip_grad_norm_ with norm_type={norm_type}", lambda: _exceeds(norm, max_norm))
+        reason = f"clip_grad_norm_ with norm_type={norm_type} {CLIPS_OWN}"
+        _refuse_if_clipped(training, reason, lambda: _exceeds(norm, max_norm))
     return norm
 
 
@@ -132,7 +138,7 @@ def clip_grad_value(
 
     with training.gradients.averaged(parameters):
         if training.ranks.size > 1:
-            _refuse_if_clipped(training, "clip_grad_value_", is_clipped)
+            _refuse_if_clipped(training, f"clip_grad_value_ {CLIPS_OWN}", is_clipped)
         real(parameters, clip_value, foreach)
 
 
@@ -179,8 +185,7 @@ def clip_grads_with_norm(
                 _remember(clipping.two_call_lists, parameters)
         return
     if clipping.calls.has_own_norm:
-        call = "clip_grads_with_norm_ with another norm than the 2-norm of the same gradients"
-        _refuse_if_clipped(training, call, lambda: _exceeds(total_norm, max_norm))
+        _refuse_if_clipped(training, UNKNOWN_NORM, lambda: _exceeds(total_norm, max_norm))
     real(parameters, max_norm, total_norm, foreach)
 
 
@@ -214,15 +219,14 @@ def _exceeds(norm: Tensor, limit: float) -> bool:
     return float(limit) < float(tensors.local(norm)) < math.inf
 
 
-def _refuse_if_clipped(training: Training, call: str, is_clipped: Callable[[], bool]) -> None:
+def _refuse_if_clipped(training: Training, reason: str, is_clipped: Callable[[], bool]) -> None:
     """Object to clipping that needs the whole mean gradient. It is harmless as long as it changes no rank's gradient."""
     is_early = training.steps < FIRST_STEPS
     if not (is_early or training.steps % CHECK_EVERY == 0) or not is_clipped():
         return
     message = (
-        f"{call} clips each rank's own gradient under join, which suppresses rare labels. Clip by the 2-norm, as in "
-        "torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0), or keep DistributedDataParallel and call "
-        "decentral.torch.compress"
+        f"{reason}. Clip by the 2-norm, as in torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0), or keep "
+        "DistributedDataParallel and call decentral.torch.compress"
     )
     if is_early:
         raise ConfigError(message)
