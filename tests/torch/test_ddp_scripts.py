@@ -64,9 +64,19 @@ def test_the_end_of_the_block_gives_all_ranks_the_mean_model(keys):
         own = descend(model, optimizer, 6)
     assert of_all_ranks(row(model).tolist()) == [row(model).tolist()] * RANKS
     mean = sum(of_all_ranks(own.numpy())) / RANKS
-    if "exchange" not in keys:  # That mean is compressed, and the next test checks it.
-        assert row(model).numpy() == pytest.approx(mean, abs=1e-5)
+    if "exchange" in keys:
+        # This mean is compressed without a bias. It lags pooled training by what the exchanges have kept as a residual.
+        assert row(model).mean().item() == pytest.approx(mean.mean(), rel=0.01)
+        return
+    assert row(model).numpy() == pytest.approx(mean, abs=1e-5)
     assert row(model).mean().item() == pytest.approx(descend(*vector(), 6, pooled).mean().item(), rel=0.07)
+
+
+def test_a_common_model_makes_up_for_its_residual():
+    model, optimizer = vector()
+    with decentral.torch.join(model, optimizer, **METHODS["mean"]):
+        descend(model, optimizer, 40)
+    assert row(model).mean().item() == pytest.approx(descend(*vector(), 40, pooled).mean().item(), rel=0.01)
 
 
 @pytest.mark.parametrize("method", ["pairs", "mean", "lead"])
