@@ -33,7 +33,10 @@ class Listener(Protocol):
         """Return the context in which a `GradScaler` unscales the gradients, and looks for an overflow."""
 
     def before_shift(self) -> None:
-        """Complete the last exchange, before an optimizer shifts the weights for its closure and then restores them."""
+        """Complete the last exchange before the first call of a closure, because the weights must not change after it.
+
+        SAM shifts the weights and then restores them. L-BFGS takes the curvature from the gradients before and after its step.
+        """
 
     def weights(self) -> bytes:
         """Return a sample of the weights."""
@@ -157,7 +160,7 @@ class OptimizerHooks:
             self._stepping = handle
             return None
         sample = None
-        if handle.label in self.shifting:
+        if handle.label in self.shifting or isinstance(optimizer, torch.optim.LBFGS):
             self.listener.before_shift()
         elif handle.steps.bit_count() <= 1 and not is_stock(optimizer):
             sample = self.listener.weights()
