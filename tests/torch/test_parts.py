@@ -209,6 +209,20 @@ def test_any_optimizer_reaches_the_optimum_of_all_data(name, keys):
 
 
 @pytest.mark.mpi
+@pytest.mark.parametrize("keys", [MEAN, {"algorithm": "lt-admm-cc"}, {}], ids=str)
+def test_a_line_search_is_refused_before_the_training(keys):
+    model = seeded()
+    searching = torch.optim.LBFGS(model.parameters(), line_search_fn="strong_wolfe")
+    with pytest.raises(ConfigError, match="LBFGS has line_search_fn='strong_wolfe'.*leave line_search_fn out"):
+        decentral.torch.join(model, searching, **keys)
+    with (
+        decentral.torch.join(model, ADAMW(model.parameters()), **keys),
+        pytest.raises(ConfigError, match="LBFGS has line_search_fn"),
+    ):
+        searching.step(lambda: 0.0)
+
+
+@pytest.mark.mpi
 def test_block_gains_only_average_other_optimizers():
     assert error_on_unequal_losses(OTHERS["RMSprop"], gains="block") > 0.1
 

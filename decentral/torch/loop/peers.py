@@ -96,6 +96,8 @@ def join(
 
     def options() -> Options:
         checks.refuse_untrainable(model, optimizer)
+        if job.ranks.size > 1:
+            checks.refuse_line_search(optimizer)
         patches.check()
         is_sgd = isinstance(optimizer, torch.optim.SGD)
         return Options(

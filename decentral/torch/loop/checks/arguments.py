@@ -59,6 +59,16 @@ def refuse_untrainable(model: Any, optimizer: Any) -> None:
         raise ConfigError("the optimizer has no parameter of this model: make it from model.parameters()")
 
 
+def refuse_line_search(optimizer: Any) -> None:
+    """A line search compares this rank's own losses, and so rejects every step toward the optimum of all ranks."""
+    for group in getattr(optimizer, "param_groups", ()):
+        if search := group.get("line_search_fn"):
+            raise ConfigError(
+                f"{type(optimizer).__name__} has line_search_fn={search!r}, which under join would see only this rank's "
+                "loss, and stop far from the optimum of all data: leave line_search_fn out"
+            )
+
+
 def same_model(model: torch.nn.Module, ranks: Ranks) -> dict[str, tensors.Order]:
     """Broadcast the parameters and buffers of rank 0, and return the memory order of its parameters.
 

@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from decentral.errors import ConfigError
+from decentral.torch.loop.checks.arguments import refuse_line_search
 from decentral.torch.loop.checks.sharded_optimizers import FirstSteps
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.core.training import Training
@@ -24,6 +25,8 @@ class TrainingListener:
         self._first_steps = FirstSteps(training.job.layout.lanes, training.warning)
 
     def found(self, handle: Handle) -> None:
+        if self._training.job.world.size > 1:
+            refuse_line_search(handle.optimizer)
         if self._training.options.has_optimizer:
             self._training.iterations.add(handle)
         elif self._training.gradients_differ and not self._training.steps:
