@@ -169,7 +169,7 @@ class Run:
         if setup.parts:
             keys["parts"] = setup.parts
         self.peers = decentral.torch.join(
-            self.model, self.optimizers[0], every=setup.every, overlap=setup.overlap, **keys
+            self.model, self.optimizers[0], every=setup.every, overlap=setup.overlap, allow_uneven=True, **keys
         )
 
     def _act(self, action: scripts.Action) -> None:  # noqa: C901

@@ -85,10 +85,9 @@ def test_a_rank_that_stops_early_counts_as_in_an_average(method, extra_steps):
     ends = []
     for closes in True, False:
         model, optimizer = vector()
-        with decentral.torch.join(model, optimizer, timeout=20, **METHODS[method]) as peers:
+        with decentral.torch.join(model, optimizer, timeout=20, allow_uneven=True, **METHODS[method]) as peers:
             descend(model, optimizer, 6 + extra_steps * (RANK > 0))
             result = model if closes else peers.average()
-            peers.close(allow_uneven=True)
         ends.append(row(result))
     assert torch.equal(*ends)
 

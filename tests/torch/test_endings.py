@@ -1,5 +1,6 @@
 """What `close` leaves after edits on some ranks and after unequal numbers of steps, and what it says."""
 
+from contextlib import nullcontext
 from copy import deepcopy
 
 import pytest
@@ -95,17 +96,71 @@ def test_stale_weights_do_not_count(steps, is_stale, capfd):
     assert not warnings(capfd)
 
 
-def test_a_rank_may_not_wait_in_close_until_it_is_forgotten(begun, shared):
+def in_averaged(peers):
+    with peers.averaged():
+        pass
+
+
+def at_the_end_of_a_block(peers):
+    with peers:
+        pass
+
+
+ENDINGS = [decentral.torch.Peers.close, decentral.torch.Peers.average, in_averaged, at_the_end_of_a_block]
+
+
+@pytest.mark.parametrize("end", ENDINGS)
+def test_a_rank_that_stops_in_the_first_steps_is_refused_early(begun, end, shared):
     model, optimizer, peers = begun
-    with pytest.raises(ConfigError, match=r"rank 0 called peers.close\(\) after 5 steps.*allow_uneven=True"):
+    with pytest.raises(ConfigError, match=r"rank 0 stopped after 5 steps.*allow_uneven=True"):
         train(model, optimizer, 500 if RANK else 5)
-        peers.close()
+        end(peers)
     assert peers.steps < 60
     peers.save(shared, optimizer, done=1)
     assert peers.resume(shared, optimizer) == 1
     train(model, optimizer, 50 if RANK else 0)
     peers.close(allow_uneven=True)
     assert spread(model) < 1e-12
+
+
+@pytest.mark.parametrize(("end", "steps"), [*zip(ENDINGS, [32, 40, 32, 32], strict=True), (ENDINGS[0], 31)])
+def test_a_later_stop_costs_no_training(end, steps, capfd):
+    model = seeded()
+    optimizer = torch.optim.AdamW(model.parameters(), 0.01)
+    with decentral.torch.join(model, optimizer, exchange="mean", timeout=30) as peers:
+        with pytest.raises(ConfigError, match="after 31 steps") if steps == 31 else nullcontext():
+            train(model, optimizer, steps + 100 * (RANK > 0))
+            end(peers)
+        if steps == 31:
+            peers.close(average=False)
+            return
+    assert peers.steps == steps + 100 and spread(model) < 1e-12
+    assert ["rank 0 made none of the last 100 steps" in line for line in warnings(capfd)] == [True] * (RANK == 0)
+
+
+@pytest.mark.parametrize("keys", [{"exchange": "mean"}, {}], ids=str)
+def test_a_rank_with_a_third_fewer_batches_is_not_forgotten(keys, capfd):
+    """Each rank has an optimum of its own. Without rank 0, the others would end at least 0.5 higher."""
+    model = nn.ParameterList([torch.zeros(512)])
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    with decentral.torch.join(model, optimizer, timeout=30, **keys):
+        for _ in range(150 if RANK else 100):
+            optimizer.zero_grad()
+            (model[0] - RANK).square().sum().div(2).backward()
+            optimizer.step()
+    assert row(model).numpy() == pytest.approx((RANKS - 1) / 2, abs=0.05)
+    assert not warnings(capfd)
+
+
+@pytest.mark.parametrize("end", ENDINGS)
+def test_join_may_allow_uneven_ranks(end, capfd):
+    model = seeded()
+    optimizer = torch.optim.AdamW(model.parameters(), 0.01)
+    with decentral.torch.join(model, optimizer, exchange="mean", allow_uneven=True) as peers:
+        train(model, optimizer, 55 if RANK else 5)
+        end(peers)
+    assert peers.steps == 55 and spread(model) < 1e-12
+    assert not warnings(capfd)
 
 
 def test_close_warns_of_a_rank_that_was_left_out_in_an_earlier_call(begun, capfd):

@@ -150,7 +150,7 @@ def test_the_whole_state_dict_is_saved_and_averaged(shared):
 def test_the_others_reach_their_own_optimum_and_a_rank_can_return(join, stopped):
     training = [rank for rank in range(RANKS) if rank not in stopped]
     model = scalar()
-    optimizer, peers = join(model, SGD, lr=0.05)
+    optimizer, peers = join(model, SGD, lr=0.05, allow_uneven=True)
     with peers:
         pull(model, optimizer, 10 if RANK in stopped else 150)
         left = model[0].item()
@@ -235,7 +235,7 @@ def test_a_gap_in_each_epoch_keeps_the_optimum_of_all_data():
 def test_a_rank_may_stop_on_a_time_varying_graph():
     model = scalar()
     graph = "matchings"
-    optimizer, peers = joined(model, torch.optim.SGD, lr=0.01, algorithm="d-psgd", graph=graph)
+    optimizer, peers = joined(model, torch.optim.SGD, lr=0.01, algorithm="d-psgd", graph=graph, allow_uneven=True)
     with peers:
         pull(model, optimizer, 400 if RANK else 3)
         assert peers.average()[0].item() == pytest.approx(5 * RANKS, abs=0.1)

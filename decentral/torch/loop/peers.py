@@ -45,6 +45,7 @@ def join(
     config: str = "",
     overlap: bool = False,
     agent: str | None = None,
+    allow_uneven: bool = False,
     **keys: Any,
 ) -> Peers:
     """Train this model together with those of the other MPI ranks, in place of DistributedDataParallel.
@@ -65,6 +66,8 @@ def join(
             then waits for its exchange when it is next used.
         agent: With "host", the ranks of a host are one agent. They average their gradients exactly, and each sends a
             share of the agent's messages. By default, and with "rank", each rank that has its own model is an agent.
+        allow_uneven: Whether the other ranks may train on for long without one that has run out of batches. The model
+            then forgets its data. Otherwise `average` and `close` refuse a rank that stops within 32 steps, and warn later.
         keys: Settings as for `decentral.configure`, such as parts, exchange, algorithm, graph, compressor, timeout, delay and seed.
             `patience=1.5` waits at most 1.5 step times for a partner. `on_loss="continue"` continues when a rank hangs
             or dies.
@@ -98,6 +101,8 @@ def join(
         checks.refuse_untrainable(model, optimizer)
         if job.ranks.size > 1:
             checks.refuse_line_search(optimizer)
+        if allow_uneven not in (True, False):
+            raise ConfigError(f"allow_uneven = {allow_uneven!r:.40}: give True or False")
         patches.check()
         is_sgd = isinstance(optimizer, torch.optim.SGD)
         return Options(
@@ -128,7 +133,7 @@ def join(
         joining.describe_agents(training, layout)
     elif agent is None and choice.has_parts:
         joining.advise_on_hosts(training)
-    return Peers(training)
+    return Peers(training, allow_uneven)
 
 
 class Peers:
@@ -138,8 +143,9 @@ class Peers:
     others waits for them, and its weights do not change meanwhile. So the ranks' data sets may differ in length.
     """
 
-    def __init__(self, training: Training):
+    def __init__(self, training: Training, allows_uneven: bool = False):
         self._training = training
+        self._allows_uneven = allows_uneven
         self.model = training.model
         self._mean: MeanInPlace | None = None
 
@@ -375,6 +381,9 @@ class Peers:
         Returns:
             A new model in evaluation mode. Its frozen weights share memory with the original until either is written.
                 If the original is sharded, the copy is sharded in the same way.
+
+        Raises:
+            ConfigError: As in `close`.
         """
         return self._averaging(partial(mean_model, stale=bool(stale)))
 
@@ -435,7 +444,13 @@ class Peers:
 
     def _averaging[T](self, average: Callable[[Training, bool], T]) -> T:
         training = self._training
-        return self._collective("average", lambda: average(training, training.counts))
+
+        def checked_average() -> T:
+            training.check_attendance()
+            return average(training, training.counts)
+
+        with training.uneven.watching(self._allows_uneven):
+            return self._collective("average", checked_average)
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the state that this rank needs to continue bit for bit. This call is COLLECTIVE.
@@ -524,22 +539,19 @@ class Peers:
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
                 Otherwise each rank keeps its own.
-            allow_uneven: Whether the others may train on for long without this rank. The model then forgets its data.
+            allow_uneven: As for `join`, but only for this call.
 
         Raises:
-            ConfigError: If the others make more than about 32 further steps, and that is not allowed. They get the
-                error in their step. The training stays open, so it can still be saved.
+            ConfigError: If this rank has made fewer than 32 steps, the others are about to go on without it, and that is
+                not allowed. They get the error in their step. The training stays open, so it can still be saved.
         """
         training = self._training
         if training.closed:
             return
         training.refuse_while_averaged("peers.close")
         sharding.reshard(self.model)
-        training.allows_uneven = bool(allow_uneven)
-        try:
+        with training.uneven.watching(self._allows_uneven or allow_uneven):
             training.job.close(training.number, Closing.MEAN_MODEL if average else Closing.OWN_MODEL)
-        finally:
-            training.allows_uneven = True
 
     def _loading[T](self, call: str, work: Callable[[], T]) -> T:
         """Run a collective call that loads a checkpoint.

@@ -9,11 +9,10 @@ from typing import Any
 
 import torch
 
-from decentral.errors import ConfigError, several
+from decentral.errors import several
 from decentral.torch.loop.model.edits import Edits
 from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.ranks.job import Job
-from decentral.torch.loop.ranks.membership import SHORT_GAP
 
 
 @dataclass
@@ -21,25 +20,17 @@ class Report:
     """What a rank tells the others in `close`.
 
     Attributes:
-        steps: Its steps when it called `close`.
         edited, edited_by_habit: The result of `Edits.found`.
         has_loaded: Whether its edits include a `load_state_dict`.
         has_exported: Whether its script has read the `state_dict()` of its own model after the last step.
-        allows_uneven: The argument of `Peers.close`. It is true if the script has ended without that call.
         counts: Whether its weights are recent enough for the mean.
-        idle: The steps that the others have made since its last one.
-        is_refused: Whether it has stopped counting while it waited, without `allows_uneven`.
     """
 
-    steps: int = 0
     edited: set[str] = field(default_factory=set)
     edited_by_habit: set[str] = field(default_factory=set)
     has_loaded: bool = False
     has_exported: bool = False
-    allows_uneven: bool = True
     counts: bool = True
-    idle: int = 0
-    is_refused: bool = False
 
 
 class WeakHook:
@@ -79,27 +70,18 @@ class Ending:
         if step not in self._exported_after:
             self._exported_after = [*self._exported_after, step][-2:]
 
-    def begin(self, step: int, has_loaded: bool, allows_uneven: bool) -> None:
+    def begin(self, step: int, has_loaded: bool) -> None:
         """Prepare the `report`, before this rank waits for the others."""
         edited, by_habit = self.edits.found(step)
         exports_always = step - 1 in self._exported_after  # as an EMA does
         has_exported = step > 0 and step in self._exported_after and not exports_always and not has_loaded
-        self.report = Report(step, edited, by_habit, has_loaded and bool(edited), has_exported, allows_uneven)
+        self.report = Report(edited, by_habit, has_loaded and bool(edited), has_exported)
 
-    def gather(self, counts: bool, idle: int) -> list[Report]:
-        """Return the reports of all ranks, or raise ConfigError on all if one is refused. This call is COLLECTIVE."""
+    def gather(self, counts: bool) -> list[Report]:
+        """Return the reports of all ranks. This call is COLLECTIVE."""
         own = self.report or Report()
         own.counts = counts
-        own.idle = idle
-        reports = [Report(*fields) for fields in self._job.world.all_gather(astuple(own))]
-        for rank, report in enumerate(reports):
-            if report.is_refused:
-                raise ConfigError(
-                    f"rank {rank} called peers.close() after {report.steps} steps, and the others have made {report.idle} "
-                    "more, so the model would forget its data. Give all ranks the same number of steps, by repeating the "
-                    "shorter loaders. To train on without that rank, call peers.close(allow_uneven=True)"
-                )
-        return reports
+        return [Report(*fields) for fields in self._job.world.all_gather(astuple(own))]
 
     def keepers(self, reports: list[Report]) -> list[int]:
         """Return the ranks that keep their weights, because they have changed them and others have not."""
@@ -132,11 +114,5 @@ def warnings_of(reports: list[Report], keepers: list[int], wants_mean: bool) -> 
         warnings.append(
             f"the weights were changed after the last step on {several('rank', keepers)} only. They stay as they are "
             "there, so the ranks end with different models. To change the mean model, call peers.close() first"
-        )
-    early = [rank for rank, report in enumerate(reports) if report.idle >= SHORT_GAP and not report.allows_uneven]
-    if early and wants_mean:
-        warnings.append(
-            f"{several('rank', early)} made none of the last {min(reports[rank].idle for rank in early)} steps, so the "
-            "model may have forgotten those data. Give all ranks the same number of steps"
         )
     return warnings

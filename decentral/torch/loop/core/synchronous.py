@@ -33,7 +33,7 @@ class SynchronousMembership(Membership):
         self.job = training.job
         self._advisor: Advisor | None = None
         self._is_stepping = False  # whether this rank has begun a step that is not counted yet
-        self._must_refuse = False  # whether a review has found a rank that may not stop counting
+        self._refused_call = ""  # the collective call of a rank that a review has refused
 
     def after_join(self) -> None:
         if not getattr(self.team.hood, "remote", None):  # Within a host, parts cannot help.
@@ -102,9 +102,17 @@ class SynchronousMembership(Membership):
                     training.shadow.mark()
             if training.monitor.review_is_due:
                 self.review(stays=True)
-        if self._must_refuse:  # The other rank waits in this call, which raises the error on all.
-            training.mark_weights()
+        if self._refused_call:
+            self._meet_refused_rank()
+
+    def _meet_refused_rank(self) -> None:
+        """Make the call in which that rank waits, which raises the error on all ranks."""
+        training = self.training
+        training.mark_weights()
+        if self._refused_call == "close":
             self.job.close(training.number, Closing.MEAN_MODEL)
+        else:
+            self.job.collective(self._refused_call, training.number, training.check_attendance)
 
     def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
         training = self.training
@@ -201,10 +209,9 @@ class SynchronousMembership(Membership):
         self.settle()
         training.monitor.agenda.review = NEVER
         training.learning_rates.review(self.team.ranks, stays)
-        if report := training.ending.report:
-            report.is_refused = self.attendance.has_stopped and not (training.allows_uneven or self.attendance.finished)
-        self._must_refuse = any(self.team.ranks.all_gather(report is not None and report.is_refused))
-        if self._must_refuse:
+        is_refused = training.uneven.review(self.attendance, training.steps)
+        self._refused_call = max(self.team.ranks.all_gather(self.job.current_call if is_refused else ""))
+        if self._refused_call:
             return
         if training.regrouping.is_needed(stays, self.attendance.has_stopped):
             training.regroup(self.team.ranks, stays, counts=stays)
@@ -234,8 +241,8 @@ class SynchronousMembership(Membership):
     def depart(self, steps: int) -> None:
         self.attendance.idle += steps - self.training.steps
         self.attendance.finished = False
-        if self.job.current_call == "close":
-            self._must_refuse = False
+        if self.job.current_call == self._refused_call:
+            self._refused_call = ""
         self.training.steps = steps
         if not self.team.is_complete:  # A resting rank may return with the next step.
             self.training.phase = Phase.STARTING

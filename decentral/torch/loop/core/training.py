@@ -15,6 +15,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks.first_step import StartCheck
+from decentral.torch.loop.checks.uneven_ranks import UnevenRanks
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.core.clipping import Clipping
 from decentral.torch.loop.core.closing import Ending, warnings_of
@@ -65,7 +66,6 @@ class Training:
             left to that call, unless more iterations than this pass without it.
         is_averaged: Whether the script is inside `Peers.averaged`.
         iteration: The current iteration of `Peers.range`, or None if the script has not used it.
-        allows_uneven: The argument of `Peers.close` during that call, and otherwise true.
         release_mean: A function that ends `Peers.averaged`, if a framework has entered it on the script's behalf.
         on_close: The functions that `close` calls.
     """
@@ -122,7 +122,7 @@ class Training:
         self.outsiders = checks.Outsiders(job, self.warning)
         self.overlap = Overlap(self.model, self.finish_exchange, self._mark_one)
         self.ending = Ending(job, parameters, self._note_export)
-        self.allows_uneven = True
+        self.uneven = UnevenRanks(job.world, self.warning)
         self._overwrite_with_mean = overwrite_with_mean
         self._uncalled = 0  # This counts the iterations since the last call of `step`.
         self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
@@ -348,12 +348,18 @@ class Training:
         self.overlap.finish()
         self.copies.follow(self.hooks.handles.values())
 
+    def check_attendance(self) -> None:
+        """Object to ranks that have stopped long before the others, before the mean is taken. This call is COLLECTIVE."""
+        self.uneven.check(self.membership.attendance, self.steps)
+
     def before_close(self) -> None:
         self.overlap.finish()
-        self.ending.begin(self.steps, self.reloads.before is not None, self.allows_uneven)
+        self.ending.begin(self.steps, self.reloads.before is not None)
 
     def finish(self, wants_mean: bool) -> None:
-        reports = self.ending.gather(self.counts, self.membership.attendance.idle)
+        if wants_mean:
+            self.check_attendance()
+        reports = self.ending.gather(self.counts)
         keepers = self.ending.keepers(reports)
         for warning in warnings_of(reports, keepers, wants_mean):
             self.warning(warning)

@@ -22,7 +22,7 @@ class Attendance:
     """Counts of the steps in which this rank has trained or been idle, which decide when the others continue without it.
 
     An idle rank takes part in the exchanges without computing gradients, and its dual variable stands in for its data.
-    That suits a short pause at the end of each epoch, but would bias the other ranks' weights in the long run.
+    That suits a rank with somewhat fewer batches, but would bias the other ranks' weights in the long run.
 
     Attributes:
         idle: The number of steps that the other ranks have made since this rank last trained.
@@ -48,10 +48,10 @@ class Attendance:
     def has_stopped(self) -> bool:
         """Return whether the other ranks should continue without this one.
 
-        A rank that has returned from a long pause is awaited longer, because it probably pauses in every epoch. After a
-        pause of 50 steps and 200 steps of training, it is awaited for 100.
+        Where the data differ, they then forget its data within a few steps. So its dual variable stands in for as long
+        as it is likely to fit: after 200 steps of training, for 400 more.
         """
-        return self.finished or self.idle >= max(SHORT_GAP, 2 * min(self.last_gap, self.active))
+        return self.finished or self.idle >= max(SHORT_GAP, 2 * self.active)
 
 
 class Phase(Enum):
