@@ -15,7 +15,7 @@ import numpy as np
 from decentral.algorithms.abilities import evaluates_common, is_isolated
 from decentral.algorithms.base import whose_step_sizes
 from decentral.experiment import Experiment, auto_rounds
-from decentral.metrics.names import ERRORS, METRICS, VANISHING, WORST
+from decentral.metrics.names import ERRORS, METRICS, VANISHING, WORST, tests_mean
 from decentral.metrics.trend import is_untrained
 from decentral.runner.judging.final_checks import ROUNDS_TO_LEARN
 from decentral.runner.outcome import Ending, Reason
@@ -48,13 +48,14 @@ class Finding(NamedTuple):
 
 @dataclass
 class Result:
-    """A run that has ended."""
+    """A run that has ended. `guesses` is the result of `final_checks.guesses`."""
 
     experiment: Experiment
     record: RunRecord
     ending: Ending
     began_untrained: bool
     trace: Mapping[str, Array]
+    guesses: bool | None = False
 
     @cached_property
     def metric(self) -> str:
@@ -163,14 +164,31 @@ def agents_unlearned(result: Result) -> Finding | None:
 
 
 def mean_unlearned(result: Result) -> Finding | None:
-    """The mean model is no better than at the start."""
+    """The mean model is no better than at the start, or than a guess."""
+    if result.guesses:
+        return _not_learned(result, ", as its network does no better than guessing")
     if not result.metric or _has_fitted(result.record):
         return None
     values = result.trace[result.metric]
     has_grown = values[-1] > EARLY_GROWTH * values[0]
     if has_grown or (result.ending.round >= ROUNDS_TO_LEARN and is_untrained(values[0], values[-1])):
         return _not_learned(result, "")
+    if result.guesses is None and (names := _unimproved_scores(result)):
+        return _not_learned(result, f", as {' and '.join(names)} did not improve")
     return None
+
+
+def _unimproved_scores(result: Result) -> list[str]:
+    """Return the mean model's test error and its metrics in `maximize`, unless one of them has improved."""
+    trace = result.trace
+    maximized = [name for name in result.record.maximize if name in trace and tests_mean(name)]
+    if any(not trace[name][-1] <= trace[name][0] for name in maximized):  # NaN leaves it open.
+        return []
+    if result.experiment.kind.is_task or "test_error" not in trace:
+        return maximized
+    if is_untrained(trace["test_error"][0], trace["test_error"][-1]):
+        return ["test_error"]
+    return []
 
 
 def _not_learned(result: Result, evidence: str) -> Finding:
