@@ -23,7 +23,9 @@ from decentral.metrics.rows import Metrics, spread_agents
 from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.suspects import farthest
 from decentral.metrics.trend import DEEP, is_untrained
+from decentral.networks import guessing
 from decentral.problems.consensus import Consensus
+from decentral.problems.neural import NeuralProblem
 from decentral.runner.judging import task_faults
 from decentral.runner.judging.best import Best
 from decentral.runner.judging.course import Course
@@ -157,6 +159,25 @@ def measure(course: Course, ending: Ending, end: End, record: RunRecord) -> None
         record.worst_at_target = {name: float(values.max()) for name, values in worst.items()}
         if len(some) < setup.graph.n_agents:
             record.agents_at_target = len(some)
+
+
+def guesses(course: Course, ending: Ending, end: End) -> bool | None:
+    """Return whether the mean model is a network that only guesses, or None if its targets cannot show that."""
+    problem, shared = course.setup.problem, course.metrics.shared
+    has_loss = bool(end.last_row.keys() & {"loss", "test_loss"})
+    has_trained = ending.reason.status == "finished" and end.round >= ROUNDS_TO_LEARN and end.index >= 0
+    if not isinstance(problem, NeuralProblem) or end.x is None or not has_loss or not has_trained:
+        return False
+    if course.metrics.is_isolated:
+        return False
+    if shared.mean is not None and shared.mean.round == end.round:
+        model = shared.mean.models[-1]
+    else:
+        model = shared.mean_of_end(end.x, end.round)[0]
+    [change] = course.setup.hood.max(np.array([guessing.loss_change(problem, model)]))
+    if change == guessing.UNKNOWN:
+        return None
+    return bool(change < guessing.CLEAR_CHANGE)
 
 
 def warnings(course: Course, ending: Ending, end: End, best: Best) -> list[str]:

@@ -248,9 +248,10 @@ class Judge:
             if not self.is_fit:  # Nobody reads the record of a fit.
                 final_checks.measure(self.course, ending, end, ledger.record)
             ledger.warnings += final_checks.warnings(self.course, ending, end, ledger.best)
+            guesses = final_checks.guesses(self.course, ending, end)
         if ledger.ranks.rank == 0 and not ending.restarts and not self.is_fit:
             trace = ledger.trace.columns()
-            result = findings.Result(ledger.experiment, ledger.record, ending, self._began_untrained(), trace)
+            result = findings.Result(ledger.experiment, ledger.record, ending, self._began_untrained(), trace, guesses)
             if result.should_have_converged:
                 result.ending = ending._replace(cause=hindsight.cause(self.course, end, trace))
             findings.enter(result)
