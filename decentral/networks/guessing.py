@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from copy import copy
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -20,66 +21,61 @@ from decentral.state import Array
 
 SAMPLES = 128
 """The most samples of an agent that are evaluated."""
-UNKNOWN = -1.0
-"""The change of a loss whose targets are all equal, or cannot be found."""
+ARRAY_BATCH = 32
 CLEAR_CHANGE = 0.01
-"""A network guesses if the loss of no agent changes by this share."""
+"""The loss of a batch stays the same if it changes by less than this share."""
+
+Losses = tuple[float, float]
+"""The loss of a batch with its own targets, and with swapped ones."""
 
 
-def loss_change(problem: Any, model: Array) -> float:
-    """Return the largest relative change of a local agent's loss, up to the first that is clear, or `UNKNOWN`."""
-    largest = UNKNOWN
+def count_batches(problem: Any, model: Array) -> list[int]:
+    """Return how many batches of the local agents could be tested, and in how many of them the loss stays the same.
+
+    Batches are counted, because a few samples that still reach a living unit would dominate a mean of the losses.
+    """
+    pairs: list[Losses] = []
     for i in range(problem.n):
         if isinstance(problem, TaskProblem):
-            largest = max(largest, _change_of_task(problem, i, model))
+            pairs += _losses_of_task(problem, i, model)
         elif isinstance(problem, TorchModule):
-            largest = max(largest, _change_of_arrays(problem, i, model))
-        if largest >= CLEAR_CHANGE:
-            break
-    return largest
+            pairs += _losses_of_arrays(problem, i, model)
+    changes = [abs(swapped / own - 1) for own, swapped in pairs if own and math.isfinite(swapped - own)]
+    return [len(changes), sum(change < CLEAR_CHANGE for change in changes)]
 
 
-def _relative_change(own: float, mismatched: float) -> float:
-    if not own or not math.isfinite(mismatched - own):
-        return UNKNOWN
-    return abs(mismatched / own - 1)
-
-
-def _change_of_arrays(problem: TorchModule, i: int, model: Array) -> float:
+def _losses_of_arrays(problem: TorchModule, i: int, model: Array) -> list[Losses]:
     rows = problem.ptr[i] + np.random.default_rng(0).permutation(problem.sizes[i])[:SAMPLES]
-    X, y = problem.X[rows], problem.y[rows]
-    if (y == y[0]).all():
-        return UNKNOWN
-    own = problem.judge(model[None], X, y)[0, 0]
-    mismatched = problem.judge(model[None], X, np.roll(y, 1, axis=0))[0, 0]
-    return _relative_change(float(own), float(mismatched))
+    pairs = []
+    for batch in np.array_split(rows, math.ceil(len(rows) / ARRAY_BATCH)):
+        X, y = problem.X[batch], problem.y[batch]
+        if (y != y[0]).any():
+            own = problem.judge(model[None], X, y)[0, 0]
+            swapped = problem.judge(model[None], X, np.roll(y, 1, axis=0))[0, 0]
+            pairs.append((float(own), float(swapped)))
+    return pairs
 
 
-def _change_of_task(problem: TaskProblem, i: int, model: Array) -> float:
-    own = mismatched = 0.0
+def _losses_of_task(problem: TaskProblem, i: int, model: Array) -> list[Losses]:
+    pairs = []
     reads_targets = False
     with problem.holding(model):
         for request, batch in problem.reader.read(problem.loss_requests(i, SAMPLES, problem.eval_batch)):
-            samples = len(request.indices)
-            key = _key_of_targets(batch, samples)
+            key = _key_of_targets(batch, len(request.indices))
             if key is None:
-                return UNKNOWN
-            seed = request.seed + 1
-            loss = problem.model.loss(batch, seed)
-            rolled = batch[key].roll(1, 0)
-            if math.isnan(loss) or rolled.equal(batch[key]):
+                return []
+            all_equal = batch[key][:1].expand_as(batch[key]).contiguous()
+            if all_equal.equal(batch[key]):
                 continue
+            loss_of = partial(problem.model.loss, seed=request.seed + 1)
             try:
-                mismatched += samples * problem.model.loss(_replaced(batch, key, rolled), seed)
+                own = loss_of(batch)
+                pairs.append((own, loss_of(_replaced(batch, key, batch[key].roll(1, 0)))))
                 if not reads_targets:  # The loss of an autoencoder ignores them.
-                    all_equal = batch[key][:1].expand_as(rolled).contiguous()
-                    reads_targets = not math.isclose(problem.model.loss(_replaced(batch, key, all_equal), seed), loss)
+                    reads_targets = not math.isclose(loss_of(_replaced(batch, key, all_equal)), own)
             except ProblemError:  # The entry belongs to its input, as the length of a sequence does.
-                return UNKNOWN
-            own += samples * loss
-    if not reads_targets:
-        return UNKNOWN
-    return _relative_change(own, mismatched)
+                return []
+    return pairs if reads_targets else []
 
 
 def _key_of_targets(batch: Any, samples: int) -> int | str | None:

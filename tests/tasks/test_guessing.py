@@ -94,6 +94,15 @@ def test_so_did_a_network_on_arrays(module):
     assert ("no better than guessing" in outcome.advice) == (module == "dead_module")
 
 
+def test_a_few_samples_that_reach_a_living_unit_do_not_hide_it():
+    model = Network(is_dead=True)
+    model.layers[0].weight.data[0] = torch.eye(5)[4]
+    model.layers[2].weight.data[:, 0] = torch.eye(3)[Y[0]]
+    inputs = X.repeat(3, 1)
+    inputs[0, 4] = 200
+    assert "guessing" in run(task=Task(model, TensorDataset(inputs, Y.repeat(3)), loss=jobs.cross_entropy)).advice
+
+
 def test_a_loss_that_ignores_the_labels_is_no_guess():
     autoencoder = Task(Network(False), PAIRS, loss=lambda model, batch: mse_loss(model(batch[0]), batch[0][:, :3]))
     assert not run(task=autoencoder).advice

@@ -162,7 +162,7 @@ def measure(course: Course, ending: Ending, end: End, record: RunRecord) -> None
 
 
 def guesses(course: Course, ending: Ending, end: End) -> bool | None:
-    """Return whether the mean model is a network that only guesses, or None if its targets cannot show that."""
+    """Return whether the mean model is a network that only guesses, or None if its batches leave that open."""
     problem, shared = course.setup.problem, course.metrics.shared
     has_loss = bool(end.last_row.keys() & {"loss", "test_loss"})
     has_trained = ending.reason.status == "finished" and end.round >= ROUNDS_TO_LEARN and end.index >= 0
@@ -174,10 +174,12 @@ def guesses(course: Course, ending: Ending, end: End) -> bool | None:
         model = shared.mean.models[-1]
     else:
         model = shared.mean_of_end(end.x, end.round)[0]
-    [change] = course.setup.hood.max(np.array([guessing.loss_change(problem, model)]))
-    if change == guessing.UNKNOWN:
-        return None
-    return bool(change < guessing.CLEAR_CHANGE)
+    tested, unchanged = course.setup.hood.sum(np.array(guessing.count_batches(problem, model), float))
+    if tested and not unchanged:
+        return False
+    if tested and unchanged >= tested / 2:
+        return True
+    return None
 
 
 def warnings(course: Course, ending: Ending, end: End, best: Best) -> list[str]:
