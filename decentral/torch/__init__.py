@@ -1,10 +1,10 @@
 """This package adds decentralized training to a PyTorch training loop, in place of DistributedDataParallel.
 
-    peers = decentral.torch.join(model, optimizer)
+    peers = decentral.torch.join(model, optimizer, exchange="mean")
     for x, y in loader:                              # each rank has data of its own
         optimizer.zero_grad()
         loss_fn(model(x), y).backward()
-        optimizer.step()                             # also exchanges with a partner
+        optimizer.step()                             # also exchanges with the other ranks
     mean_model = peers.average()
 
 The package `loop` implements `join`. `ddp` implements `compress`, which keeps DistributedDataParallel and quantizes its

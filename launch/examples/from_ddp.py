@@ -19,7 +19,7 @@ data = TensorDataset(X[:1500], y[:1500])
 torch.manual_seed(0)
 model = torch.nn.Sequential(torch.nn.Linear(64, 64), torch.nn.ReLU(), torch.nn.Linear(64, 10))
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-2)
-peers = decentral.torch.join(model, optimizer)  # replaces init_process_group and DistributedDataParallel
+peers = decentral.torch.join(model, optimizer, exchange="mean")  # replaces init_process_group and DDP
 
 sampler = DistributedSampler(data, num_replicas=peers.ranks, rank=peers.rank)  # there is no process group to ask
 loader = DataLoader(data, batch_size=32, sampler=sampler)

@@ -53,7 +53,8 @@ def join(
     This call is COLLECTIVE. All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
-    On a slow link, start with `algorithm="lt-admm-cc-inner", compressor="eden:2", exchange="mean", parts=6, delay=2`.
+    Start with `exchange="mean"`, at the learning rate that suits DistributedDataParallel. If the ranks then wait for a
+    narrow link, `join` prints values for `parts` and `delay`, which save time but cost accuracy in a short run.
     Without `algorithm`, the other arguments select the method: see docs/pytorch.md#methods-of-join.
 
     Args:
@@ -63,7 +64,7 @@ def join(
         every: The number of optimizer steps between two exchanges. The default is 1.
         config: The path of a configuration file to use instead of `keys`. Its data and problem are ignored.
         overlap: Whether `optimizer.step()` may return while the messages of "primal-dual" are in flight. Each parameter
-            then waits for its exchange when it is next used.
+            then waits for its exchange when it is next used. It has no effect under `torch.compile` or TorchScript.
         agent: With "host", the ranks of a host are one agent. They average their gradients exactly, and each sends a
             share of the agent's messages. By default, and with "rank", each rank that has its own model is an agent.
         allow_uneven: Whether the other ranks may train on for long without one that has run out of batches. The model
@@ -85,9 +86,7 @@ def join(
         >>> import torch
         >>> model = torch.nn.Linear(4, 512)
         >>> optimizer = torch.optim.AdamW(model.parameters())
-        >>> peers = decentral.torch.join(
-        ...     model, optimizer, algorithm="lt-admm-cc-inner", compressor="eden:2", exchange="mean", parts=6, delay=2
-        ... )
+        >>> peers = decentral.torch.join(model, optimizer, exchange="mean")
         >>> for _ in range(3):
         ...     optimizer.zero_grad()
         ...     model(torch.randn(8, 4)).square().mean().backward()
@@ -235,8 +234,8 @@ class Peers:
         """Scale this rank's gradients so that their mean over the ranks has a norm of at most `max_norm`.
 
         `torch.nn.utils.clip_grad_norm_` does the same for a joined model, unless `max_norm` is infinite. Call it on all
-        ranks that step. They wait for each other. With `parts` or `patience` they do not, and the other ranks' gradients
-        are a few steps old. A further call on the same gradients needs no messages.
+        ranks that step. They wait for each other. With `patience`, or a delay and `parts` or `exchange`, they do not,
+        and the other ranks' gradients are a few steps old. A further call on the same gradients needs no messages.
 
         If the ranks do not wait, an unusually large gradient is cut to the limit, so a label that occurs once in several
         hundred steps counts less. A spike no larger than such a label's gradient can go undetected, and reach N times the
@@ -367,8 +366,8 @@ class Peers:
     def average(self, *, stale: bool = False) -> torch.nn.Module:
         """Return a copy of the model whose `state_dict()` is averaged over the ranks. This call is COLLECTIVE.
 
-        BatchNorm statistics become those of all ranks' samples together. A rank that stopped training long before the
-        others is left out. Training is not affected.
+        BatchNorm statistics become those of all ranks' samples together, and integer buffers those of the first rank. A
+        rank that stopped training long before the others is left out. Training is not affected.
 
         With `exchange="mean"`, the last few steps travel compressed, which costs about one exchange of all parts.
         Each tensor stays between its smallest and largest entry on any rank, so a bound such as positivity holds. Buffers
