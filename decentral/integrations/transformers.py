@@ -41,6 +41,32 @@ from decentral.torch.loop.ranks.job import the_job
 
 __all__ = ["PeersMixin", "Seq2SeqTrainer", "Trainer"]
 
+_OVERRIDDEN = (
+    "_clip_grad_norm",
+    "_finalize_training",
+    "_get_grad_norm",
+    "_get_output_dir",
+    "_maybe_log_save_evaluate",
+    "_prepare_for_training",
+    "_push_from_checkpoint",
+    "_save_checkpoint",
+    "create_accelerator_and_postprocess",
+    "evaluate",
+    "evaluation_loop",
+    "log",
+    "save_model",
+    "train",
+)
+"""The methods of `transformers.Trainer` that `PeersMixin` overrides. If one is renamed, nothing calls our version."""
+_TESTED_VERSION = "transformers==5.27.1"
+
+if missing := [name for name in _OVERRIDDEN if not hasattr(transformers.Trainer, name)]:
+    launcher.refuse(
+        f"decentral.integrations.transformers overrides Trainer.{missing[0]}, which Transformers "
+        f"{transformers.__version__} does not have. Upgrade decentral, or run {install_command(_TESTED_VERSION)}",
+        reports=launcher.launched_rank() == 0,
+    )
+
 lockstep.announce()
 
 if TYPE_CHECKING:
