@@ -102,8 +102,7 @@ setup(
         "data": DATA,
         "tune": TUNE,
         "torch": TORCH,
-        # The integration overrides private methods of Trainer, which any minor version may change.
-        "transformers": [*TORCH, "transformers>=5.27,<5.28", "accelerate>=1.16"],
+        "transformers": [*TORCH, "transformers>=5.27", "accelerate>=1.16"],
         "accelerate": [*TORCH, "accelerate>=1.16"],
         "lightning": [*TORCH, "pytorch-lightning>=2.6"],
         "gpu": ["cupy-cuda12x>=14"],  # for a CUDA 12 toolkit that is already installed
