@@ -35,10 +35,12 @@ def count_batches(problem: Any, model: Array) -> list[int]:
     Batches are counted, because a few samples that still reach a living unit would dominate a mean of the losses.
     """
     pairs: list[Losses] = []
-    for i in range(problem.n):
-        if isinstance(problem, TaskProblem):
-            pairs += _losses_of_task(problem, i, model)
-        elif isinstance(problem, TorchModule):
+    if isinstance(problem, TaskProblem):
+        with problem.holding(model):
+            for i in range(problem.n):
+                pairs += _losses_of_task(problem, i)
+    elif isinstance(problem, TorchModule):
+        for i in range(problem.n):
             pairs += _losses_of_arrays(problem, i, model)
     changes = [abs(swapped / own - 1) for own, swapped in pairs if own and math.isfinite(swapped - own)]
     return [len(changes), sum(change < CLEAR_CHANGE for change in changes)]
@@ -56,25 +58,24 @@ def _losses_of_arrays(problem: TorchModule, i: int, model: Array) -> list[Losses
     return pairs
 
 
-def _losses_of_task(problem: TaskProblem, i: int, model: Array) -> list[Losses]:
+def _losses_of_task(problem: TaskProblem, i: int) -> list[Losses]:
     pairs = []
     reads_targets = False
-    with problem.holding(model):
-        for request, batch in problem.reader.read(problem.loss_requests(i, SAMPLES, problem.eval_batch)):
-            key = _key_of_targets(batch, len(request.indices))
-            if key is None:
-                return []
-            all_equal = batch[key][:1].expand_as(batch[key]).contiguous()
-            if all_equal.equal(batch[key]):
-                continue
-            loss_of = partial(problem.model.loss, seed=request.seed + 1)
-            try:
-                own = loss_of(batch)
-                pairs.append((own, loss_of(_replaced(batch, key, batch[key].roll(1, 0)))))
-                if not reads_targets:  # The loss of an autoencoder ignores them.
-                    reads_targets = not math.isclose(loss_of(_replaced(batch, key, all_equal)), own)
-            except ProblemError:  # The entry belongs to its input, as the length of a sequence does.
-                return []
+    for request, batch in problem.reader.read(problem.loss_requests(i, SAMPLES, problem.eval_batch)):
+        key = _key_of_targets(batch, len(request.indices))
+        if key is None:
+            return []
+        all_equal = batch[key][:1].expand_as(batch[key]).contiguous()
+        if all_equal.equal(batch[key]):
+            continue
+        loss_of = partial(problem.model.loss, seed=request.seed + 1)
+        try:
+            own = loss_of(batch)
+            pairs.append((own, loss_of(_replaced(batch, key, batch[key].roll(1, 0)))))
+            if not reads_targets:  # The loss of an autoencoder ignores them.
+                reads_targets = not math.isclose(loss_of(_replaced(batch, key, all_equal)), own)
+        except ProblemError:  # The entry belongs to its input, as the length of a sequence does.
+            return []
     return pairs if reads_targets else []
 
 

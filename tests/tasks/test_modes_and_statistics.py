@@ -109,7 +109,9 @@ def test_an_adapter_that_merges_learns_as_in_a_plain_loop(outer, inner):
         optimizer.step()
     method = {"name": "d-psgd", "step_size": 0.5, "estimator": {"batch": 8}}
     task = Task(model, data, test=data, loss=jobs.cross_entropy)
-    outcome = jobs.run(task, ["problem.micro_batch=4"], algorithm=method, graph="complete:1", rounds=40)
+    outcome = jobs.run(
+        task, ["problem.micro_batch=4", "record.every=40"], algorithm=method, graph="complete:1", rounds=40
+    )
     torch.testing.assert_close(load_file(decentral.export(outcome, trained_only=True))["0.update"], plain[0].update)
     assert outcome.row["test_loss"] == pytest.approx(jobs.cross_entropy(plain.eval(), data.tensors).item(), rel=1e-5)
     assert (model.training, model[0].training, model[0].is_merged) == (outer, inner, not inner)
