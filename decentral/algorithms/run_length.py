@@ -20,14 +20,16 @@ class RowRounds:
 
     Rows that thin out are `every` rounds apart too, within two limits. The distance is at most `EARLY_ROUNDS` or the share
     `EARLY_SPACING` of the rounds so far, so that a short run has a curve too. It is at least the share `LATE_SPACING`.
+    They begin to thin out after round `whole_until`.
     """
 
     every: int
     thins_out: bool = False
+    whole_until: int = 0
 
     @cached_property
     def _thinned(self) -> list[int]:
-        rounds = [0]
+        rounds = list(range(self.whole_until + 1))
         while (k := rounds[-1]) <= 4 * UNLIMITED:
             longest = max(EARLY_ROUNDS, int(EARLY_SPACING * k))
             rounds.append(k + max(min(self.every, longest), int(LATE_SPACING * k)))
@@ -59,7 +61,7 @@ class ResolvedRun:
         schedule: [schedule], with rounds in place of shares.
         every: The rounds between two rows of the trace. A network may get fewer rows; see `spacing`.
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes. Otherwise 0.
-        thins_out: Whether the rows thin out; see `RowRounds`.
+        thins_out, whole_until: Whether the rows thin out, and after which round; see `RowRounds`.
     """
 
     dtype: str
@@ -68,7 +70,8 @@ class ResolvedRun:
     every: int
     rounds_per_epoch: float = 0.0
     thins_out: bool = False
+    whole_until: int = 0
 
     @property
     def row_rounds(self) -> RowRounds:
-        return RowRounds(self.every, self.thins_out)
+        return RowRounds(self.every, self.thins_out, self.whole_until)

@@ -10,15 +10,16 @@ below one of them with several times that error, so far from the optimum nobody 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import numpy as np
 
 from decentral.metrics.snapshots import room_for
+from decentral.problems.base import Problem
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
-    from decentral.metrics.objective import Objective
+    from decentral.neighborhood import Neighborhood
 
 PROBES = 8
 """So many of the farthest agents measure the error of (1), and so do as many of those that it finds worst."""
@@ -26,6 +27,17 @@ MARGIN = 4.0
 """The multiple of the largest measured error that an agent may have."""
 LEAST_AGENTS = 256
 """On a smaller graph, all agents are evaluated."""
+
+
+class Objective(Protocol):
+    """The part of `objective.Objective` that is needed here."""
+
+    problem: Problem
+    hood: Neighborhood
+
+    def training_loss(self, model: Array) -> float: ...
+    def gradients(self, points: Array) -> Array: ...
+    def at_models(self, x: Array, numbers: Array) -> Array: ...
 
 
 def suspects(objective: Objective, x: Agents) -> Array:

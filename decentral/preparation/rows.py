@@ -44,14 +44,16 @@ def spaced(
     row_price = price.gradient
     if set(WORST.values()) & set(e.metrics):
         row_price *= 1 + min(facts.agents, FEW_AGENTS)
-    most_rows = max(FEW_ROWS, CHEAP_SECONDS / row_price)
+    most_rows = max(FEW_ROWS, CHEAP_SECONDS / price.gradient)
     every = resolved.every
     while resolved.rounds / every > most_rows and row_price > SHARE * every * price.round:
         every *= 2
     if every == resolved.every:
         return resolved
-    log.info(f"metrics about every {every} rounds, to save time: record.every sets another interval")
-    return replace(resolved, every=every, thins_out=bool(e.target))
+    if e.target:  # It may end the run long before its last round.
+        return replace(resolved, every=every, thins_out=True, whole_until=int(most_rows))
+    log.info(f"metrics every {every} rounds, to save time: record.every sets another interval")
+    return replace(resolved, every=every)
 
 
 def _has_exact_checks(e: Experiment, setup: Setup) -> bool:

@@ -60,7 +60,7 @@ def _worst_every(e: Experiment, setup: Setup) -> int:
     """Return `Metrics.worst_every`. In the other rows, `Stopping` evaluates as many agents as the target needs."""
     if set(WORST.values()) & {*e.record.metrics, e.record.best}:
         return 1
-    if e.has_auto_rounds or setup.resolved.thins_out:
+    if e.has_auto_rounds:
         return 0
     if setup.graph.n_agents <= FEW_AGENTS:
         return 1

@@ -37,6 +37,11 @@ def test_a_small_run_keeps_every_row_and_a_ten_times_longer_one_does_not():
     assert len(run(len(X), rounds=3000).trace["round"]) < 1000
 
 
+def test_a_short_run_keeps_every_row_however_far_its_limit_is():
+    outcome = run(rounds=10**6, target={WORST: 1e-10})
+    assert outcome.trace["round"].tolist() == list(range(outcome.rounds + 1))
+
+
 @pytest.mark.usefixtures("costly_rows")
 def test_only_a_default_interval_grows_and_the_models_stay():
     assert len(run(rounds=32).trace["round"]) == 33

@@ -76,7 +76,7 @@ class Regrowth:
     def check(self, index: int, row: Row) -> Ending | None:
         course = self.course
         setup = course.setup
-        every = setup.resolved.every
+        every = setup.resolved.every if course.age > setup.resolved.whole_until else 1
         if course.watched in WORST.values():
             every = max(every, course.metrics.worst_every)
         # With few rows in a span, all of them may lie where an oscillating error is low.

@@ -115,7 +115,7 @@ class TargetChecks:
 
     def _is_screened(self, k: int) -> bool:
         """Before the second row, the models are too far from the optimum for the bound."""
-        return self._bound is not None and k >= self.row_rounds.after(0)
+        return self._bound is not None and k >= max(self.row_rounds.after(0), self.row_rounds.whole_until)
 
     def end(self) -> None:
         """Make no further check, because the first round at the target is known."""
