@@ -30,6 +30,7 @@ RAND_K = 'algorithm.compressor = "rand-k:6"\n'
 TABLE = 'data = { path = "wards.csv", label = "ill", scale = "standard", intercept = true }\n'
 WIDE = 'data = { path = "words.libsvm", intercept = "free", sparse = %s }\n'
 PRECONDITIONED = "problem.precondition = true\n"
+PLAIN = "problem.precondition = false\n"
 AUTO_ROUNDS = """rounds = "auto"
 graph.topology = "path:3"
 problem.l2 = 1e-3
@@ -43,13 +44,13 @@ NETWORKS = {
     "best": SHORT + TASK + LEAD + 'record.best = "test_confidence"\n',
 }
 METHODS = {
-    "weighted-rows": SHORT + TABLE.replace("intercept = true", 'sample_weight = "age"') + LEAD,
+    "weighted-rows": SHORT + TABLE.replace("intercept = true", 'sample_weight = "age"') + PLAIN + LEAD,
     "admm-saga": SHORT + IRIS + ADMM + EIGHT_BITS + 'algorithm.estimator = { name = "saga", batch = 2 }\n',
-    "admm-form-a": SHORT + TABLE + ADMM + FOUR_BITS + 'algorithm.form = "A"\n',
+    "admm-form-a": SHORT + TABLE + PLAIN + ADMM + FOUR_BITS + 'algorithm.form = "A"\n',
     "admm-relaxed": SHORT + IRIS + ADMM + FOUR_BITS + "algorithm.relaxation = 0.8\n",
     "admm-top-k": SHORT + IRIS + ADMM + TOP_K,
     "admm-rand-k": SHORT + IRIS + ADMM + RAND_K + "algorithm.dual_step = 0.04\n",
-    "admm-free-intercept": SHORT + TABLE.replace("true", '"free"') + ADMM + EIGHT_BITS,
+    "admm-free-intercept": SHORT + TABLE.replace("true", '"free"') + PLAIN + ADMM + EIGHT_BITS,
     "lead-svrg": SHORT + IRIS + LEAD + 'algorithm.estimator = { name = "svrg", batch = 2, every = 3 }\n',
     "rotated": SHORT + TABLE.replace("true", '"free"') + PRECONDITIONED + ADMM + EIGHT_BITS,
     "preconditioned-wide": SHORT + WIDE % "false" + PRECONDITIONED + LEAD,
