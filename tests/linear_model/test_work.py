@@ -44,6 +44,15 @@ def test_slow_gossip_is_left_to_newton_steps():
     assert LogisticRegression(C=case.C).fit(case.X, case.y).n_iter_[0] < 3000
 
 
+def test_many_passes_end_the_gossip_only_if_they_are_costly(records, monkeypatch):
+    X, y = load_breast_cancer(return_X_y=True)
+    right = LogisticRegression().fit(X, y).coef_
+    monkeypatch.setattr("decentral.runner.judging.judge.FIT_WORK", 0)
+    found = LogisticRegression().fit(X, y).coef_
+    assert [record["reason"] for record in records] == ["target_reached", "finished"]
+    assert np.linalg.norm(found - right) <= 1e-3 * np.linalg.norm(right)
+
+
 @pytest.mark.filterwarnings("ignore:LogisticRegression has not converged")
 def test_a_costly_round_is_shortened_unless_its_steps_are_given(records):
     X, y = load_digits(return_X_y=True)

@@ -37,6 +37,8 @@ FUTILE_RESTARTS = 2
 """With rounds = "auto", a run ends after so many restarts in a row that stall without halving the least error."""
 FURTHER_FALL = 100.0
 """The factor by which the error is taken to need to fall if the coefficients are inaccurate at the target."""
+FIT_PASSES, FIT_WORK = 200, 3e9
+"""A fit stops its gossip after so many passes over the data, if an agent's gradients have also had so many entries."""
 STALLS = (Reason.STALLED, Reason.ERROR_REGREW)
 
 
@@ -150,7 +152,7 @@ class Judge:
             return None
         ending = health.first_ending(self._progress_rules, index, row)
         if ending is None and self.experiment.has_auto_rounds and self.ledger.overtime is None:
-            if self.is_fit and self._is_slow(row):
+            if self.is_fit and (self._is_slow(row) or self._is_costly(row)):
                 return Ending(Reason.FINISHED, int(row["round"]), "Newton steps will finish the fit", Cause.ROUND_LIMIT)
             self._warn_if_late(row)
         return ending
@@ -159,6 +161,13 @@ class Judge:
         """Whether a run that has settled has not yet made a third of its rounds, as with a far value in a column."""
         course = self.course
         return course.begins_span and course.has_settled and self.forecast(row) > 2 * course.age
+
+    def _is_costly(self, row: Row) -> bool:
+        """Whether the local steps have cost more than a whole fit by Newton's method, and take longer than its all-reduces."""
+        setup = self.setup
+        assert setup.data is not None
+        passes = row["gradients"] * setup.graph.n_agents / setup.data.rows
+        return passes > FIT_PASSES and row["gradients"] * setup.problem.d > FIT_WORK
 
     def _follow_best(self, row: Row) -> Ending | None:
         """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
