@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 import warnings
-from contextlib import chdir
+from contextlib import chdir, redirect_stdout
 from pathlib import Path
 
 import numpy as np
@@ -103,7 +103,8 @@ def training_seconds(out):
 def in_python(name):
     keys = JOBS[name] | {"name": name, "out": f"python-{name}"}
     if "study" in keys:
-        return timed(decentral.run_study, keys, workers=1, quiet=True), training_seconds(keys["out"])
+        with redirect_stdout(None):
+            return timed(decentral.run_study, keys, workers=1, quiet=True), training_seconds(keys["out"])
     return timed(decentral.run, keys), training_seconds(keys["out"])
 
 
