@@ -69,7 +69,8 @@ def models(folder, rounds, **keys):
             )
         except decentral.DecentralError:
             return None
-    return np.array([state.x.copy() for _, state in decentral.rounds(setup, rounds)])
+    to_original = setup.coordinates.to_original if setup.coordinates else np.copy
+    return np.array([to_original(state.x) for _, state in decentral.rounds(setup, rounds)])
 
 
 @pytest.fixture(scope="module")

@@ -65,7 +65,7 @@ class Codes(BaseEstimator):
 
 class Locked(BaseEstimator):
     def fit(self, X, y=None):
-        self.lock = threading.Lock()
+        self.lock_ = threading.Lock()
         return self
 
     def transform(self, X):
@@ -212,7 +212,7 @@ class ByMaximum(TransformerMixin, BaseEstimator):
     ("step", "reason"),
     [
         (Locked(), "cannot be pickled"),
-        (LockedWithoutFit(), "LockedWithoutFit.transform"),
+        (LockedWithoutFit(), "cannot be pickled"),
         (steps.FunctionTransformer(lambda X: X / X.max(axis=0)), "function <lambda>"),
         (steps.FunctionTransformer(by_maximum), "function by_maximum"),
         (steps.FunctionTransformer(partial(by_maximum)), "function partial"),
@@ -225,7 +225,7 @@ def test_what_cannot_be_compared_is_refused_unless_it_is_allowed(world, step, re
     X = X[["age", "dose"]]
     assert_refused(world, make_pipeline(step, Ridge()), X, y, f'cannot compare .*{reason}.*allow="own_preprocessing"')
     ridge = Ridge(algorithm="newton", allow="own_preprocessing")
-    right = clone(ridge).fit(step.fit_transform(X), y).coef_
+    right = clone(ridge).fit(step.fit(X).transform(X), y).coef_
     assert np.array_equal(make_pipeline(step, ridge).fit(X, y)[-1].coef_, right)
 
 

@@ -73,8 +73,8 @@ def test_two_ranks() -> None:
         ("ddp", "bench ddp needs 2 ranks or more"),
         ("ddp --steps 0", "--steps 0: give an integer, at least 1"),
         ("ddp --seconds 3", "--seconds 3 is not for bench ddp: give --steps"),
-        ("target --steps 3", "--steps is for bench ddp"),
-        ("target --small", "--small is for bench ddp"),
+        ("local --steps 3", "--steps is for bench ddp"),
+        ("local --small", "--small is for bench ddp"),
     ],
 )
 def test_bad_usage(arguments: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
