@@ -43,12 +43,12 @@ def run(data, **options):
 
 
 @pytest.mark.parametrize("data", ["on demand", "in memory"])
-def test_a_result_is_reused_only_if_all_samples_are_known_to_be_the_same(data):
+def test_a_result_is_reused_only_with_resume(data):
     x = np.linspace(-1, 1, 40)
     np.save("rows.npy", np.c_[x, np.where(np.arange(40) == 3, -999, 2 * x)])
     run(data)
     assert run(data, resume=True).again
-    assert run(data).again == (data == "in memory")
+    assert not run(data).again
     np.save("rows.npy", np.c_[x, 2 * x])
     assert run(data).x.mean() == pytest.approx(2, abs=0.01)
 

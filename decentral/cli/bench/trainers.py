@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import socket
 import time
@@ -61,6 +62,7 @@ def process_group() -> Iterator[Any]:
         store = dist.TCPStore(host, all_gather_values(comm, None)[0], comm.size, timeout=TIMEOUT)
     dist.init_process_group("gloo", store=store, rank=comm.rank, world_size=comm.size, timeout=TIMEOUT)
     gc.freeze()  # no variant pays for a scan of the objects that the imports have made
+    atexit.register(gc.unfreeze)  # Triton would report its frozen objects as leaks.
     yield comm
     comm.Barrier()  # not after an error, where the other ranks may never arrive
     dist.destroy_process_group()

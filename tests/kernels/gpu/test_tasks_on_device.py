@@ -175,15 +175,17 @@ def test_the_function_of_a_task_finds_the_gpu_selected_and_seeded(gpu, monkeypat
         task.model.to(f"cuda:{now.cuda.current}")
         return task
 
-    keys = {"job": "plain", "graph": "path:2", "rounds": 1, "device": "cuda:1"}
+    def resumed():
+        return decentral.run(jobs.configured(job="plain", graph="path:2", rounds=1, device="cuda:1"), resume=True)
+
     with monkeypatch.context() as patch:
         patch.setattr("decentral.networks.task_loading.own_function", lambda *_: make)
         for is_stored in (False, True):
             with gpu() as now:
-                assert jobs.run(**keys).again == is_stored
+                assert resumed().again == is_stored
     assert seen == [(1, [None, 3])] * 2
     monkeypatch.setattr("decentral.kernels.gpu.cupy", lambda: __import__("cupy_is_missing"))
-    assert jobs.run(**keys).again
+    assert resumed().again
 
 
 def test_a_step_copies_only_its_batch_and_cupy_allocates_from_pytorch(gpu):
