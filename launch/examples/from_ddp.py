@@ -33,7 +33,7 @@ for epoch in range(peers.resume(FOLDER, optimizer, schedule), EPOCHS):  # from 0
         loss = torch.nn.functional.cross_entropy(model(images), labels)
         loss.backward()
         torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
-        optimizer.step()  # also exchanges with a partner
+        optimizer.step()  # also exchanges with the other ranks
         schedule.step()
         total += loss.item()
     mean_loss = peers.mean(total / len(loader))  # replaces all_reduce; call it on all ranks

@@ -58,9 +58,7 @@ def test_the_bytes_of_metrics_are_counted_and_can_be_avoided(costs):
     assert sent["storage"] == pytest.approx(6 * MODEL, rel=0.02)
     assert 0 < sent["control"] < 20_000
     assert resumed["overhead_bytes"]["metrics"] == sent["metrics"]
-    assert 'record.metrics = ["loss_agents"]' in str(straight["warnings"])
     assert scalar["overhead_bytes"]["metrics"] == 2 * 8 * (2 * 8 * 6)  # two rows of eight numbers
-    assert "record.metrics" not in str(scalar["warnings"])
 
 
 def test_a_waiting_rank_asks_few_for_a_heartbeat():

@@ -449,7 +449,7 @@ def test_the_stored_agents_give_their_mean():
 def test_a_stored_trace_with_fewer_rows_says_so():
     run(edited(CONVEX, {"record.every": 5}))
     run(CONVEX | {"rounds": 12}, resume=True)
-    outcome, observer = run(CONVEX | {"rounds": 12})
+    outcome, observer = run(edited(CONVEX, {"rounds": 12, "record.every": 1}))
     assert outcome.again and any("fewer rows than record.every = 1" in text for text in observer.said)
 
 

@@ -52,7 +52,7 @@ def test_a_run_with_denser_rows_is_reused_and_extended(tmp_path, monkeypatch):
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr("decentral.experiment.spacing.SHARE", 100)
         run(tmp_path, rounds=32)
-    assert run(tmp_path, rounds=32).again
+    assert run(tmp_path, rounds=32, resume=True).again
     longer = run(tmp_path, rounds=64, resume=True)
     assert longer.trace["round"].tolist() == [0, 16, 32, 64]
     assert (longer.x == run(tmp_path / "fresh", rounds=64).x).all()

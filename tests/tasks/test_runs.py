@@ -88,7 +88,7 @@ def test_changed_inputs_are_noticed():
     reused = []
     for inputs in ("1 1", "1 1", "2 1", "2 2"):
         Path("inputs").write_text(inputs)
-        outcome = jobs.run(problem={"task": "job.py:make"})
+        outcome = jobs.run(problem={"task": "job.py:make"}, resume=True)
         reused.append(outcome.again)
     assert reused == [False, True, False, False]
     Path("inputs").write_text("2 3")

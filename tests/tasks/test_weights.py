@@ -175,7 +175,7 @@ def test_replaced_data_of_a_site_are_noticed():
     for agent in range(4):
         torch.save(jobs.points(8).tensors, f"site{agent}.pt")
     first = jobs.run("site_files")
-    assert jobs.run("site_files").again
+    assert jobs.run("site_files", resume=True).again
     replace_site(5)
     with pytest.warns(RunWarning, match="the data of agent 1 changed"):
-        assert not np.array_equal(jobs.run("site_files").x, first.x)
+        assert not np.array_equal(jobs.run("site_files", resume=True).x, first.x)

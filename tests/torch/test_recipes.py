@@ -40,8 +40,8 @@ def run(folder, stop_at=None):
         if model.training:
             seen["inputs"].append(arguments[0] if arguments else named["input_ids"])
 
-    def join(model, optimizer):
-        seen["peers"] = real_join(model, optimizer)
+    def join(model, optimizer, **keys):
+        seen["peers"] = real_join(model, optimizer, **keys)
         seen["start"] = copy.deepcopy(model.state_dict())
         model.register_forward_pre_hook(before_forward, with_kwargs=True)
         return seen["peers"]
