@@ -136,7 +136,8 @@ raise SystemExit(main())
 def test_a_call_of_one_rank_is_named_while_the_others_go_on():
     script = """
 begin(timeout=2)
-step()
+for _ in range(32):  # An earlier call would be refused.
+    step()
 if rank() == 0:
     peers.average()
 for _ in range(60):

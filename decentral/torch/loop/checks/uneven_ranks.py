@@ -46,7 +46,8 @@ class UnevenRanks:
             if is_refused:
                 raise ConfigError(
                     f"rank {rank} stopped after {steps - idle} steps, and the others have made {idle} more, so the model "
-                    f"would forget its data. {REMEDY}. To train on without that rank, call join(..., allow_uneven=True)"
+                    f"would forget its data. {REMEDY}, and call peers.average() on all ranks or on none. "
+                    "To train on without that rank, call join(..., allow_uneven=True)"
                 )
             if has_stopped:
                 absences[rank] = idle
