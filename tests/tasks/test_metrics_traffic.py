@@ -67,7 +67,7 @@ def test_an_evaluation_makes_few_all_reduces(smallest_compressed, expected, tmp_
     all_reduce = collectives.all_reduce
     monkeypatch.setattr(collectives, "all_reduce", lambda *arguments: calls.append(1) or all_reduce(*arguments))
     counts = []
-    for rounds in (1, 10, 20):  # The first run fills the caches.
+    for rounds in (1, 20, 30):  # The first run fills the caches.
         calls.clear()
         record = {"every": 1, "log_every": 1, "checkpoint": 100, "metrics": ["test", "loss", "consensus"]}
         run(tmp_path / str(rounds), rounds=rounds, record=record)
