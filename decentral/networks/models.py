@@ -12,6 +12,9 @@ from math import gcd, isqrt
 from torch import Tensor, arange, nn
 from torch.nn import functional as F
 
+WIDE = 16
+"""With fewer channels, the gradient of a strided shortcut in channels-last format can crash PyTorch on a CPU."""
+
 
 def mlp(features: int, outputs: int, hidden: Sequence[int] = (200, 200), dropout: float = 0.0) -> nn.Module:
     """Return a multilayer perceptron with ReLU activations and hidden layers of these widths, each with dropout."""
@@ -49,7 +52,7 @@ def resnet18(features: int, outputs: int, width: int = 64) -> nn.Module:
     He et al., Deep residual learning for image recognition, 2015.
     """
     colours, side = image(features)
-    layers: list[nn.Module] = [Image(colours, side), *normed(colours, width, 3, 1), nn.ReLU()]
+    layers: list[nn.Module] = [Image(colours, side, width >= WIDE), *normed(colours, width, 3, 1), nn.ReLU()]
     for before, after, stride in ((1, 1, 1), (1, 2, 2), (2, 4, 2), (4, 8, 2)):
         layers += [Residual(before * width, after * width, stride), Residual(after * width, after * width, 1)]
     return nn.Sequential(*layers, nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(8 * width, outputs))
@@ -61,7 +64,7 @@ def resnet20(features: int, outputs: int, width: int = 16, dropout: float = 0.0)
     He et al., Deep residual learning for image recognition, 2015.
     """
     colours, side = image(features)
-    body = nn.Sequential(Image(colours, side), *normed(colours, width, 3, 1, batch_norm=True), nn.ReLU())
+    body = nn.Sequential(Image(colours, side, width >= WIDE), *normed(colours, width, 3, 1, batch_norm=True), nn.ReLU())
     for before, after, stride in ((1, 1, 1), (1, 2, 2), (2, 4, 2)):
         body.append(Residual(before * width, after * width, stride, batch_norm=True))
         body.extend(Residual(after * width, after * width, 1, batch_norm=True) for _ in range(2))
@@ -91,12 +94,17 @@ class Image(nn.Module):
     In that format, convolution and pooling take up to a third less time on a CPU.
     """
 
-    def __init__(self, colours: int, side: int):
+    channels_last = True  # A pickled module may lack it.
+
+    def __init__(self, colours: int, side: int, channels_last: bool = True):
         super().__init__()
+        self.channels_last = channels_last
         self.shape = colours, side, side
 
     def forward(self, x: Tensor) -> Tensor:
         colours, height, width = self.shape
+        if not self.channels_last:
+            return x.view(-1, colours, height, width)
         # With one channel, contiguous() would keep the strides of channels-first.
         pixels = x.view(-1, colours, height, width).permute(0, 2, 3, 1).flatten()
         return pixels.view(-1, height, width, colours).permute(0, 3, 1, 2)

@@ -53,6 +53,16 @@ def test_images(tmp_path: Path, model: str, params: dict[str, Any], step: float,
     assert outcome.row["test_loss"] < outcome.trace["test_loss"][0]
 
 
+@pytest.mark.parametrize("width", [4, 16])
+def test_a_narrow_resnet_has_a_gradient_on_color_images(width: int) -> None:
+    from decentral.networks.models import resnet18
+
+    model = resnet18(3 * 8 * 8, 10, width)
+    for _ in range(3):
+        model(torch.randn(3, 3 * 8 * 8)).sum().backward()
+    assert all(parameter.grad.isfinite().all() for parameter in model.parameters())
+
+
 def test_agents_that_train_alone_miss_the_bound_for_images(tmp_path: Path) -> None:
     """Each has seen about a third of the ten digits."""
     pytest.importorskip("sklearn", reason="the digits come with scikit-learn")
