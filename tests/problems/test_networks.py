@@ -13,7 +13,7 @@ from decentral import data, experiment
 from decentral.data.dataset import Raw
 from decentral.errors import ConfigError
 
-pytest.importorskip("torch", reason="PyTorch is not installed")
+torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 DIGITS = {"name": "digits", "test": 100, "rows": 400, "split": "iid"}
 SORTED_DIGITS = DIGITS | {"split": "sorted"}
 

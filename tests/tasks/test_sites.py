@@ -105,7 +105,7 @@ def test_ranks_that_round_otherwise_start_from_the_weights_of_rank_0(kind, tmp_p
         monkeypatch.setenv("WEIGHTS", "1.0000002")
         monkeypatch.setenv("SAMPLE", "1.0000002")
     outcome = jobs.run(**keys)
-    assert jobs.run(**keys).again
+    assert jobs.run(resume=True, **keys).again
     np.testing.assert_array_equal(outcome.x, expected.x)
 
 

@@ -38,9 +38,10 @@ def test_a_run(tmp_path: Path) -> None:
     done = runner.run(chosen)
     assert (
         done.status == "target"
-        and done.record["problem"]["description"] == "Huber regression, l2 = 0.05, width = 0.5, agents weighted equally"
+        and done.record["problem"]["description"]
+        == "Huber regression, l2 = 0.05, width = 0.5, no intercept, agents weighted equally"
     )
-    assert runner.run(chosen).again
+    assert runner.run(chosen, resume=True).again
 
 
 def clipped(file: Path, **more: Any) -> dict[str, Any]:
