@@ -32,6 +32,8 @@ from decentral.state import Agents, Array
 Losses = Callable[[Array, int], Problem]
 """Builds the float64 losses of the given agents on every k-th of their samples. Its arguments are the agents and k."""
 LINEAR_MODELS = (LeastSquares, Logistic, Softmax)
+ROWS_PER_CLASS = 200
+"""With far fewer, the classes of a subsample are nearly separable, and its loss is too flat."""
 MAX_HESSIAN_ENTRIES = 70_000
 """The most entries of all the surrogate's Hessians together, so that a gradient takes microseconds."""
 LBFGS_MEMORY = 12
@@ -258,8 +260,8 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
     agents, samples = np.arange(facts.agents), facts.agents * facts.samples
     small = samples * facts.d <= MAX_DATA_ENTRIES and facts.agents * facts.d <= MAX_HESSIAN_ENTRIES
     if small or not _can_project(kind):
-        width = kind.X.shape[1] if type(kind) in LINEAR_MODELS else facts.d  # A softmax has d = columns × classes.
-        return losses(agents, math.ceil(samples * width / MAX_DATA_ENTRIES))
+        columns = kind.X.shape[1] if type(kind) in LINEAR_MODELS else facts.d
+        return losses(agents, stride(facts, columns))
     columns = kind.X.shape[1]
     wide: Any = losses(agents, math.ceil(2 * samples * columns / MAX_DATA_ENTRIES))
     X = wide.X
@@ -280,6 +282,13 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
     L = objective(_replaced(wide, X=X)).constants()[0].max()
     narrow: Problem = _replaced(wide, X=X * math.sqrt((facts.L - wide.l2) / max(L - wide.l2, 1e-300)))
     return narrow
+
+
+def stride(facts: Facts, columns: int) -> int:
+    """Return k such that every k-th sample suffices for the surrogate. A softmax has d = columns × classes."""
+    samples = facts.agents * facts.samples
+    for_classes = min(ROWS_PER_CLASS * facts.d / columns, MAX_DATA_ENTRIES / columns)
+    return math.ceil(min(samples * facts.d / MAX_DATA_ENTRIES, samples / for_classes))
 
 
 def reduced_width(kind: Any, facts: Facts) -> int:

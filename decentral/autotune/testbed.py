@@ -134,7 +134,7 @@ def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:
     if setup.data is None or setup.data.shares is None:
         return surrogate.reduced_problem(losses, setup.problem, facts)
     columns = setup.data.dataset.X.shape[1]
-    every = 1 if columns > c.MAX_COLUMNS else math.ceil(facts.agents * facts.samples * columns / c.MAX_DATA_ENTRIES)
+    every = 1 if columns > c.MAX_COLUMNS else surrogate.stride(facts, columns)
     return losses(np.arange(facts.agents), setup.data.safe_stride(every))
 
 
