@@ -78,7 +78,7 @@ def test_the_target_is_checked_in_a_few_passes(monkeypatch):
 
 @pytest.mark.parametrize(("algorithm", "copies"), [("lt-admm-cc", 1), ("newton", 0)])
 def test_only_gossip_copies_the_rows(algorithm, copies, monkeypatch):
-    monkeypatch.setattr("decentral.autotune.constants.MAX_DATA_ENTRIES", 200_000)  # the sample for the step sizes
+    monkeypatch.setattr("decentral.autotune.surrogate.MAX_DATA_ENTRIES", 200_000)  # the sample for the step sizes
     X, y = tall_table(50_000, 100)
     model = LogisticRegression(algorithm=algorithm).fit(X[:500], y[:500])
     tracemalloc.start()

@@ -39,7 +39,7 @@ def world(tmp_path, monkeypatch):
 @pytest.mark.usefixtures("short_search")
 @pytest.mark.parametrize("estimator", ["full", "saga"])
 def test_neither_the_optimum_nor_the_search_sends_a_row(world, estimator, monkeypatch):
-    monkeypatch.setattr("decentral.autotune.constants.MAX_DATA_ENTRIES", 100)  # The search wants a subsample.
+    monkeypatch.setattr("decentral.autotune.surrogate.MAX_DATA_ENTRIES", 100)  # The search wants a subsample.
     rng = np.random.default_rng(world.rank)
     X = rng.normal(size=(8 if world.rank else 400, 6))
     algorithm = {"name": "lt-admm-cc", "estimator": estimator}
