@@ -58,15 +58,19 @@ class Objective:
 
     def at(self, points: Array) -> Array:
         """(2, K): the objective and its squared gradient norm at points (K, d) that all ranks share. COLLECTIVE."""
+        if self.problem.d <= COLUMNS or self._term is not None:
+            return np.array(self._with_nonsmooth(points[:, : self.problem.d], *self.losses_and_gradients(points)))
         agents = self.hood.graph.n_agents
         losses, gradients = self.losses.evaluate(points)
-        if self.problem.d <= COLUMNS or self._term is not None:
-            total = self.hood.sum(np.column_stack((losses, gradients))) / agents
-            return np.array(self._with_nonsmooth(points[:, : self.problem.d], total[:, 0], total[:, 1:]))
         norms = np.zeros(len(points))
         for at in range(0, self.problem.d, COLUMNS):
             norms += np.square(self.hood.sum(gradients[:, at : at + COLUMNS]), dtype=np.float64).sum(axis=1)
         return np.array([self.hood.sum(losses) / agents, norms / agents**2])
+
+    def losses_and_gradients(self, points: Array) -> tuple[Array, Array]:
+        """Return the smooth part of F (K,) and its gradients (K, d) at points (K, d) that all ranks share. COLLECTIVE."""
+        total = self.hood.sum(np.column_stack(self.losses.evaluate(points))) / self.hood.graph.n_agents
+        return total[:, 0], total[:, 1:]
 
     def gradients(self, points: Array) -> Array:
         """Return the gradients (K, d) of the smooth part of F at points (K, d) that all ranks share. COLLECTIVE."""

@@ -57,7 +57,7 @@ class StoredGraph:
 
         folder, graph, lost = ranks.share(read_entries)
         facts = GraphFacts.of(graph)
-        version = checkpoint and (checkpoint.begun_by or checkpoint.version)
+        version = checkpoint and checkpoint.first_version
         is_first_version = facts.read is None if facts else version == "0.1.0"
         if is_first_version:
             facts.order = "text"

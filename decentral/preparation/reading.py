@@ -53,7 +53,7 @@ class Reading:
         if checkpoint.coordinates:
             coordinates = restored(checkpoint.coordinates)
         is_continued = bool(problems.preconditioning_of(e.problem))
-        begun_by = checkpoint.begun_by or checkpoint.version
+        begun_by = checkpoint.first_version
         if not e.kind.is_task or begun_by == __version__:
             begun_by = ""
         return cls(has_file and checkpoint.first_reader, reader, graph_folder, coordinates, is_continued, begun_by)

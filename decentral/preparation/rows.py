@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
 from decentral import logs
 from decentral._version import __version__
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.floors import floor_reason
 from decentral.algorithms.run_length import ResolvedRun
 from decentral.autotune import prices
 from decentral.experiment import Experiment
@@ -22,8 +22,6 @@ CHEAP_SECONDS = 0.2
 """A run keeps all its rows if together they cost at most this, in the counted seconds of `prices`."""
 FEW_ROWS = 32
 """It also keeps so many rows whatever they cost. A longer run has at least half as many."""
-EXACT_TARGETS = (["grad_norm_sq"], ["grad_norm_sq_worst"])
-"""The targets whose first round `target_checks` finds between the rows."""
 
 
 def spaced(
@@ -35,9 +33,9 @@ def spaced(
         return replace(resolved, every=every)
     if not e.record.adaptive or e.record.best or e.kind.has_module or setup.data is None:
         return resolved
-    if checkpoint is not None and (checkpoint.begun_by or checkpoint.version) != __version__:
+    if checkpoint is not None and checkpoint.first_version != __version__:
         return resolved  # It would give up rows that the run has stored.
-    if e.target and not _has_exact_checks(e, setup):
+    if e.target and not _has_exact_checks(e, setup, facts):
         return resolved
 
     price = prices.on_problem(setup, facts)
@@ -56,12 +54,7 @@ def spaced(
     return replace(resolved, every=every)
 
 
-def _has_exact_checks(e: Experiment, setup: Setup) -> bool:
-    """The checks assume an error that falls steadily. A noisy run may dip below its target in any round."""
-    problem = setup.problem
-    if list(e.target) not in EXACT_TARGETS or not problem.convex or problem.nonsmooth_term is not None:
-        return False
-    estimator = setup.oracle.estimator
-    is_random = bool(getattr(estimator, "snapshot_samples", None))
-    is_steady = setup.schedule is None and not e.faults and e.network.delivers_all(setup.method)
-    return is_steady and floor_reason(setup.method, estimator, setup.graph.n_agents, is_random) is None
+def _has_exact_checks(e: Experiment, setup: Setup, facts: Facts) -> bool:
+    """Whether `target_checks` can rule out rounds without evaluating them. Any other target needs a row in every round."""
+    is_smooth = (setup.problem.convex or math.isfinite(facts.L)) and setup.problem.nonsmooth_term is None
+    return is_smooth and len(e.target) == 1 and e.target.keys() <= {*WORST, *WORST.values()}

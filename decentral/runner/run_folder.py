@@ -172,7 +172,7 @@ class RunFolder(Sink):
         if notice := record.change_notice:
             log.warning(f"{notice} of this run, so a run from round 0 may end otherwise")
         if start is not None:
-            if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():
+            if (begun_by := start.first_version or formats.UNNAMED) != version():
                 record.begun_by = begun_by
             if not start.lost and len(past.rows) < len(ledger.row_rounds.before(start.round)):
                 log.warning(

@@ -193,6 +193,11 @@ class Checkpoint(Struct, eq=False):
         save_private_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
 
     @property
+    def first_version(self) -> str:
+        """The version that began the run."""
+        return self.begun_by or self.version
+
+    @property
     def folder(self) -> Path:
         return self.path.parents[1]
 

@@ -7,6 +7,7 @@ import decentral
 from decentral.metrics import suspects
 from decentral.metrics.objective import Objective
 from decentral.preparation import rows
+from decentral.runner.judging.target_checks import TargetChecks
 from decentral.runner.running import attempt
 from tests.compat.stored_examples import StopAfter, Stopped
 
@@ -14,6 +15,7 @@ pytestmark = pytest.mark.usefixtures("no_search")
 X = np.random.default_rng(0).normal(size=(20_000, 4))
 Y = X @ [1, -1, 0.5, 0] > np.random.default_rng(1).logistic(size=len(X))
 SAGA = {"name": "lt-admm-cc", "estimator": {"name": "saga", "batch": 32}, "local_steps": 4}
+SGD = {"name": "sgd", "batch": 8}
 WORST = "grad_norm_sq_worst"
 
 
@@ -53,7 +55,10 @@ def test_only_a_default_interval_grows_and_the_models_stay():
 
 
 @pytest.mark.usefixtures("costly_rows")
-@pytest.mark.parametrize(("metric", "is_thinned"), [("grad_norm_sq", True), (WORST, True), ("gap", False)])
+@pytest.mark.parametrize(
+    ("metric", "is_thinned"),
+    [("grad_norm_sq", True), (WORST, True), ("gap", True), ("gap_worst", True), ("distance_sq", False)],
+)
 def test_the_rounds_to_a_target_are_those_with_all_rows(metric, is_thinned):
     keys = {"rounds": 2000, "target": {metric: 1e-10}}
     default, whole = run(**keys), run(name="whole", record={"every": 1}, **keys)
@@ -63,7 +68,33 @@ def test_the_rounds_to_a_target_are_those_with_all_rows(metric, is_thinned):
 
 
 @pytest.mark.usefixtures("costly_rows")
-@pytest.mark.parametrize("target", [{}, {WORST: 1e-10}])
+@pytest.mark.parametrize(
+    ("metric", "keys"),
+    [
+        ("grad_norm_sq", {}),
+        ("gap", {}),
+        ("gap_worst", {"dtype": "float32"}),
+        (WORST, {"faults": [{"round": 50, "agents": [1]}]}),
+        ("grad_norm_sq", {"problem": "nonconvex-logistic"}),
+    ],
+)
+def test_a_noisy_run_ends_in_its_deepest_dip_after_few_passes(metric, keys, monkeypatch):
+    keys = keys | {
+        "rounds": 500,
+        "published": True,
+        "algorithm": {"name": "d-psgd", "step_size": 0.5, "estimator": SGD},
+    }
+    errors = run(name="whole", record={"every": 1, "metrics": [metric]}, **keys).trace[metric]
+    passes = []
+    evaluate = TargetChecks._errors_and_gradients
+    monkeypatch.setattr(TargetChecks, "_errors_and_gradients", lambda *given: passes.append(1) or evaluate(*given))
+    outcome = run(target={metric: 1.001 * float(errors.min())}, **keys)
+    assert outcome.status == "target" and outcome.rounds == errors.argmin() > 100
+    assert len(outcome.trace["round"]) + len(passes) < 32 + outcome.rounds / 2
+
+
+@pytest.mark.usefixtures("costly_rows")
+@pytest.mark.parametrize("target", [{}, {WORST: 1e-10}, {"gap": 1e-10}])
 def test_a_thinned_run_resumes(target, monkeypatch):
     monkeypatch.setattr(attempt, "HEARTBEAT", 0)
     keys = {"rounds": 600, "target": target, "record": {"checkpoint": 25}}

@@ -98,10 +98,10 @@ def test_a_useless_bound_costs_few_passes(tmp_path, monkeypatch):
 def test_the_bound_forgets_an_outdated_curvature():
     curvature = np.array([4.0, 1.0])
     bound = GradientBound(lambda x: curvature * x, 2, "float64")
-    bound.learn(np.array([1.0, 0.0]), np.array([4.0, 0.0]))
+    bound.learn(np.array([1.0, 0.0]), np.array([4.0, 0.0]), 16.0)
     assert bound.projections(np.array([0.5, 3.0])) == pytest.approx([2.0])
     curvature[0] = 2.0
-    bound.learn(np.array([0.1, 0.0]), np.array([0.2, 0.0]))
+    bound.learn(np.array([0.1, 0.0]), np.array([0.2, 0.0]), 0.04)
     assert bound.projections(np.array([0.5, 3.0])) == pytest.approx([1.0])
 
 

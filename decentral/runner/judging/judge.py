@@ -23,7 +23,7 @@ from decentral.runner.judging import coefficient_error, final_checks, findings, 
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
-from decentral.runner.judging.target_checks import OF_WORST, TargetChecks
+from decentral.runner.judging.target_checks import TargetChecks
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.running.ledger import Ledger
 from decentral.storage import final
@@ -140,9 +140,10 @@ class Judge:
         found = self.checks.worst.get(int(row["round"]))
         if found is None:
             return self.stopping.confirm(row, self.ledger.metrics.models_of(index))
-        if self.stopping.is_reached({OF_WORST: found}):
-            return {OF_WORST: found}
-        self.stopping.suspected = {OF_WORST: found}
+        worst = dict.fromkeys(self.experiment.target, found)
+        if self.stopping.is_reached(worst):
+            return worst
+        self.stopping.suspected = worst
         return {}
 
     def _check_progress(self, index: int, row: Row) -> Ending | None:

@@ -7,7 +7,8 @@ halfway to the round in which the target is expected, and are of one of two kind
                 and only the others cost a pass over the data.
     plain       For any other target, a check is evaluated as a row, and the next one is again halfway.
 
-With a number of rounds, the checks begin at once, so that they also find an error that dips below the target.
+With a number of rounds, no round is skipped, because a noisy error may dip below the target in any of them. A target on the
+optimality gap is then screened too.
 The fit of an estimator may end a few rounds late. Its checks are plain, and go all the way to the expected round.
 
 No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
@@ -23,21 +24,21 @@ import numpy as np
 
 from decentral.algorithms.run_length import LATE_SPACING, UNLIMITED, RowRounds
 from decentral.metrics.mean_model import Travel
-from decentral.metrics.names import WORST
+from decentral.metrics.names import GAPS, WORST
 from decentral.runner.judging.course import Course
-from decentral.runner.judging.gradient_bound import GradientBound
+from decentral.runner.judging.gradient_bound import GapBound, GradientBound, squared_norms
 from decentral.state import Agents, Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
 
-OF_MEAN = "grad_norm_sq"
-OF_WORST = WORST[OF_MEAN]
 FIRST_CHECK = 2
 """This round gives the first estimate of the rate, which a run needs if it ends before its second row."""
 LEAST_SPACING = 0.02
 """Plain checks are at least this share of the rounds apart."""
 FALSE_ALARMS = 24
 """After so many screened checks have cost a pass in vain, each further one is followed by `LEAST_SPACING`."""
+SLACK = 0.2
+"""The `slack` of the bound with a number of rounds. A noisy run that misses a dip below its target may have no other."""
 
 
 @dataclass
@@ -68,8 +69,8 @@ class TargetChecks:
     """The checks of one attempt on one rank. Unless the rows thin out, there are none.
 
     Attributes:
-        worst: For the rounds that the last `sift` has evaluated, the largest squared gradient norm that it found among
-            the agents. If that meets the target, it is the metric of the worst agent.
+        worst: For the rounds that the last `sift` has evaluated, the largest value of the target's metric that it found
+            among the agents. If that meets the target, it is the metric of the worst agent.
     """
 
     def __init__(self, course: Course, row_rounds: RowRounds, start: Checkpoint | None, may_end_late: bool = False):
@@ -80,10 +81,11 @@ class TargetChecks:
         self.hood = self.objective.hood
         self.worst: dict[int, float] = {}
         self.may_end_late = may_end_late
+        self.is_auto = course.experiment.has_auto_rounds
         self.approach = Approach()
         if may_end_late:
             self.approach.next_check = row_rounds.after(0)
-        elif not course.experiment.has_auto_rounds:
+        elif not self.is_auto:
             self.approach.next_check = 1
         stored_bound = None
         if start is not None and start.approach:
@@ -91,11 +93,17 @@ class TargetChecks:
             stored_bound = start.gradient_bound
 
         self._bound: GradientBound | None = None
-        has_plain_mean = course.metrics.shared.travel is Travel.SUM
-        is_on_gradient = list(self.target) == [OF_WORST] or (list(self.target) == [OF_MEAN] and has_plain_mean)
-        if row_rounds.thins_out and is_on_gradient and not may_end_late:
+        if row_rounds.thins_out and self._can_screen() and not may_end_late:
             setup = course.setup
-            self._bound = GradientBound(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound)
+            kind = GapBound if self._metric in GAPS else GradientBound
+            slack = 0.0 if self.is_auto else SLACK
+            self._bound = kind(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound, slack)
+
+    def _can_screen(self) -> bool:
+        if len(self.target) != 1 or (self._metric in GAPS and self.is_auto):
+            return False
+        has_plain_mean = self.course.metrics.shared.travel is Travel.SUM
+        return self._metric in WORST.values() or (self._metric in WORST and has_plain_mean)
 
     def stored(self) -> dict[str, Any]:
         """Return the fields of a checkpoint."""
@@ -137,7 +145,7 @@ class TargetChecks:
         if k == 0:
             return
         wait = approach.rounds_left(k) / 2
-        if not self.course.experiment.has_auto_rounds:
+        if not self.is_auto:
             wait = 0
         elif self.may_end_late:
             wait = 2 * wait + LATE_SPACING * k + 1
@@ -168,11 +176,16 @@ class TargetChecks:
                 bounds = None
                 if not is_row:
                     approach.false_alarms += 1
-                if approach.false_alarms > FALSE_ALARMS:
+                if self.is_auto and approach.false_alarms > FALSE_ALARMS:
                     approach.next_check = k + int(LEAST_SPACING * k)
             approach.last_miss = k
             approach.next_check = max(approach.next_check, k + 1)
         return needless
+
+    @property
+    def _metric(self) -> str:
+        (metric,) = self.target
+        return metric
 
     @property
     def _level(self) -> float:
@@ -182,25 +195,25 @@ class TargetChecks:
     def _bounds(self, x: Array) -> Array:
         """Return the lower bounds (K,) on the target's metric in snapshots (K, n, d). COLLECTIVE."""
         assert self._bound is not None
-        if OF_WORST in self.target:
+        if self._metric in WORST.values():
             return self.hood.max(self._bounds_of_agents(x).max(axis=1))
         of_mean = self.hood.sum(self._bound.projections(x).sum(axis=1)) / self.hood.graph.n_agents
-        return _squared_norms(of_mean)
+        return self._bound.values(of_mean)
 
     def _bounds_of_agents(self, x: Array) -> Array:
         assert self._bound is not None
-        return _squared_norms(self._bound.projections(x))
+        return self._bound.values(self._bound.projections(x))
 
     def _meets_target(self, k: int, x: Agents) -> bool:
         """Evaluate the models of round k until one misses the target, and let the bound learn from that one. COLLECTIVE."""
         assert self._bound is not None
         agents = self.hood.graph.n_agents
-        if OF_MEAN in self.target:
+        if self._metric in WORST:
             mean = self.hood.sum(x.sum(axis=0, dtype=np.float64)) / agents
-            gradient = self._gradient_at(mean)
-            if gradient @ gradient <= self._level:
+            (error,), (gradient,) = self._errors_and_gradients(mean[None])
+            if error <= self._level:
                 return True
-            self._bound.learn(mean, gradient)
+            self._bound.learn(mean, gradient, error)
             return False
 
         bounds = np.zeros(agents)
@@ -208,21 +221,22 @@ class TargetChecks:
         order = np.argsort(-self.hood.sum(bounds), kind="stable")
         for group in self.objective.in_groups(x, order):
             points = self.objective.models_of(x, group)
-            gradients = self.objective.gradients(points)
-            norms = _squared_norms(gradients)
-            worst = norms.argmax()
-            self.worst[k] = max(self.worst.get(k, 0.0), float(norms[worst]))
-            if norms[worst] > self._level:
-                self._bound.learn(points[worst], gradients[worst])
+            errors, gradients = self._errors_and_gradients(points)
+            worst = errors.argmax()
+            self.worst[k] = max(self.worst.get(k, -math.inf), float(errors[worst]))
+            if errors[worst] > self._level:
+                self._bound.learn(points[worst], gradients[worst], errors[worst])
                 return False
         return True
+
+    def _errors_and_gradients(self, points: Array) -> tuple[Array, Array]:
+        """Return the target's metric (K,) and the gradients (K, d) at points that all ranks have. COLLECTIVE."""
+        if self._metric not in GAPS:
+            gradients = self.objective.gradients(points)
+            return squared_norms(gradients), gradients
+        losses, gradients = self.objective.losses_and_gradients(points)
+        return np.nan_to_num(losses - self.objective.f_star, nan=np.inf), gradients
 
     def _gradient_at(self, point: Array) -> Array:
         gradient: Array = self.objective.gradients(point[None])[0]
         return gradient
-
-
-def _squared_norms(vectors: Array) -> Array:
-    """Return the squared norms along the last axis. NaN becomes infinity, which a maximum over ranks cannot drop."""
-    norms: Array = np.nan_to_num(np.square(vectors).sum(axis=-1), nan=np.inf)
-    return norms

@@ -14,6 +14,7 @@ import numpy as np
 from msgspec import Struct
 from msgspec.structs import replace
 
+from decentral._version import __version__
 from decentral.compressors import Identity
 from decentral.errors import ConfigError, several
 from decentral.experiment import Experiment
@@ -82,6 +83,7 @@ class Left(Struct, frozen=True, eq=False):
         lost: The earlier losses, as in `Checkpoint.lost`.
         statistics: The running statistics of this rank's agents, shape (n, s), if their network has any.
         changes: The entry "changes" of run.json.
+        first_version: The version that began the run.
     """
 
     experiment: Experiment
@@ -97,6 +99,7 @@ class Left(Struct, frozen=True, eq=False):
     lost: list[Loss]
     statistics: Array | None = None
     changes: list[AcceptedChange] = []
+    first_version: str = __version__
 
     def without(self, agents: list[int], rank: int, stayed: list[int], names: list[int]) -> Left:
         """Return what remains after the loss of `agents`, and of the ranks that are not in `stayed`.
@@ -157,6 +160,7 @@ class Left(Struct, frozen=True, eq=False):
             scale=self.scale,
             lost=lost,
             changes=self.changes,
+            version=self.first_version,
             path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"),
         )
 

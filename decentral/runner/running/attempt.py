@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import logs
+from decentral._version import __version__
 from decentral.errors import ConfigError, DivergedError
 from decentral.experiment.schema import RecordTable
 from decentral.experiment.spacing import log_spacing
@@ -577,4 +578,5 @@ class Attempt:
             lost=start.lost if start else [],
             statistics=statistics,
             changes=self.ledger.past.changes,
+            first_version=start.first_version if start else __version__,
         )
