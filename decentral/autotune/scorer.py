@@ -39,6 +39,10 @@ PACE = (0.5, 1.0)
 """The share of the best trial's digits that another must have gained, at the start and at the end of the best one."""
 WARM_UP = 30
 """No trial is behind before this round, since large step sizes start slowly."""
+TELLING_SHARE = 0.25
+"""After this share of the best trial's rounds, one without a longer step must be ahead or gaining."""
+STEADY_READINGS = 6
+"""An error falls steadily if it has done so at least between this many readings."""
 
 
 @dataclass(frozen=True, order=True)
@@ -165,6 +169,8 @@ class CompleteRuns:
             reached = math.inf
             if reading.k >= ROUNDS_GAIN * best.rounds or (not may_catch_up and _is_behind(readings, best)):
                 return FAILED
+            if scale <= best.scale and not self.has_floor and _is_no_faster(readings, best):
+                return FAILED
             if reading.k >= self.horizon:
                 break
         return Cost(math.inf, _final_error(readings), tuple(readings), scale)
@@ -200,3 +206,20 @@ def _is_behind(readings: list[Reading], best: Cost) -> bool:
     rival = max(reading.error for reading in best.readings[count - 3 : count])
     pace = PACE[0] + (PACE[1] - PACE[0]) * min(1.0, progress_of_best)
     return bool(own > max(rival, rival**pace))
+
+
+def _is_no_faster(readings: list[Reading], best: Cost) -> bool:
+    """Whether a trial is not ahead of the best one, and has not gained on it in the second half of its rounds.
+
+    Both errors must have fallen at every reading, so that this is not the effect of noise or of an oscillation.
+    """
+    last = readings[-1]
+    if last.k < max(2 * WARM_UP, TELLING_SHARE * best.rounds) or len(readings) > len(best.readings):
+        return False
+    pairs = zip(readings, best.readings, strict=False)
+    errors = np.array([(own.error, rival.error) for own, rival in pairs if 2 * own.k >= last.k])
+    if len(errors) < STEADY_READINGS or not (errors[1:] < errors[:-1]).all():
+        return False
+    own_gain, rival_gain = np.log(errors[0] / errors[-1])
+    own_total, rival_total = -np.log(errors[-1])
+    return bool(ROUNDS_GAIN * own_gain < rival_gain and ROUNDS_GAIN * own_total < rival_total)

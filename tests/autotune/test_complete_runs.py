@@ -60,7 +60,10 @@ def test_a_trial_ends_at_the_target_at_divergence_or_behind_the_best():
     best, rounds = trial(lambda k: 10 ** (-k / 54))
     assert best.rounds == pytest.approx(6 * 54) and rounds == 330
     assert trial(lambda k: 10 ** (k / 10)) == (FAILED, 40)
-    assert trial(lambda k: 10 ** (-k / 56), best) == (FAILED, 320)
+    assert trial(lambda k: 10 ** (-k / 56), best) == (FAILED, 100)
+    assert trial(lambda k: 10 ** (-k / 56 + (k % 20) / 40), best) == (FAILED, 320)  # It wavers.
+    assert trial(lambda k: 10 ** (-k / 52), best)[0].is_finished
+    assert trial(lambda k: 10 ** (-k / 48 + 0.5), best)[0].is_finished  # It is behind at first, but gains.
     cost, rounds = trial(lambda k: 10 ** (-k / 540), best)
     assert cost == FAILED and rounds < 100
     assert trial(lambda k: 10 ** (-k / 540), best, has_floor=True) == (FAILED, 320)
