@@ -49,7 +49,7 @@ class Spool[V]:
         try:
             scratch.require_space(first + len(content))
             if self._file is None:
-                self._file = TemporaryFile(prefix="decentral-")  # noqa: SIM115
+                self._file = TemporaryFile(prefix="decentral-", buffering=0)  # noqa: SIM115
                 weakref.finalize(self, self._file.close)
             return os.pwrite(self._file.fileno(), content, first) == len(content)
         except OSError:

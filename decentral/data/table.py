@@ -5,16 +5,17 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
-from itertools import islice
+from functools import cached_property, partial
+from itertools import batched, chain, islice
 from pathlib import Path
 
 from decentral import text_files
 from decentral.data import doubts, text_columns
 from decentral.data.table_source import TypedTable, folded
-from decentral.data.text_columns import Dialect, Row, TextSource
+from decentral.data.text_blocks import Block, Line, NumberTypes, Row, regular_block
+from decentral.data.text_columns import Dialect, TextSource
 from decentral.data.typed_table import as_float, is_number, spelled
 from decentral.errors import DataError
 
@@ -47,6 +48,7 @@ class Table(TextSource):
     """
 
     row_word = "line"
+    _first_comment = 0
 
     def __init__(
         self, path: Path, lines: Callable[[], Iterator[str]], names: list[str], dialect: Dialect, notes: list[str]
@@ -64,19 +66,27 @@ class Table(TextSource):
         self.line, self.first = sample[start][0], [cell.strip() for cell in sample[start][1]]
         if titles := [cells for _, cells in sample[:start] if not re.match("#|sep=", cells[0].lstrip())]:
             self.note(f'the table begins in line {self.line}; the text above it is ignored: "{titles[0][0][:40]}"')
-        below = [[cell.strip() for cell in cells] for _, cells in sample[start + 1 :] if len(cells) == len(self.first)]
-        self.header = (bool(names) or self._has_header(below)) if header is None else header
+        self.header = (bool(names) or self._has_header(self._below(sample))) if header is None else header
         if self.header and self.first[0] not in names:  # numpy.savetxt writes the header as a comment
             self.first[0] = self.first[0].removeprefix("# ")
             if self.first[0][1:] in names and self.first[0].startswith("#"):
                 self.first[0] = self.first[0][1:]
-        self._numeric = [c for c, cells in enumerate(zip(*below, strict=True)) if _has_numbers(cells)]
         for number, cells in [] if self.header else sample[:start]:
             if cells[0].startswith("# "):
                 self._is_comment(number, cells)
 
     def read(self, chosen: Sequence[int], categorical: Collection[int] = ()) -> TypedTable:
         return text_columns.read(self, chosen, categorical)
+
+    def _below(self, sample: Iterable[Row]) -> list[list[str]]:
+        """Return the full rows of a sample below the table's first."""
+        rows = (cells for number, cells in sample if number > self.line and len(cells) == len(self.first))
+        return [[cell.strip() for cell in cells] for cells in rows]
+
+    @cached_property
+    def _numeric(self) -> list[int]:
+        columns = zip(*self._below(islice(self._records(), SAMPLE)), strict=True)
+        return [c for c, cells in enumerate(columns) if _has_numbers(cells)]
 
     def _delimiter(self, names: list[str]) -> str:
         """Infer the delimiter. Prefer one that yields a cell in `names`, then one that gives most lines the same width."""
@@ -97,13 +107,16 @@ class Table(TextSource):
         return " " if not scores[best][0] and spaced > 2 * scores[best][1] else best
 
     def _records(self) -> Iterator[Row]:
-        """All rows that are not blank. A quoted cell may span lines."""
-        lines = enumerate(self.lines(), 1)
+        """All rows that are not blank."""
+        return self._records_in(enumerate(self.lines(), 1))
+
+    def _records_in(self, lines: Iterator[Line], following: Iterable[Line] = ()) -> Iterator[Row]:
+        """The rows that begin in `lines` and are not blank. A quoted cell may span lines, also the `following` ones."""
         for number, line in lines:
             try:
                 cells = _split(line, self.delimiter)
                 if '"' in line and cells[-1].endswith("\n") and not line.lstrip().startswith("#"):
-                    rest = _continued(line, lines)
+                    rest = _continued(line, chain(lines, following))
                     cells = next(csv.reader(rest, delimiter=self.delimiter, skipinitialspace=True, strict=True))
             except csv.Error as error:
                 raise DataError(
@@ -142,8 +155,8 @@ class Table(TextSource):
         plain = [cells for cells in rows if not cells[0].startswith("#")] or rows
         width = Counter(map(len, plain)).most_common(1)[0][0]
         filled = max(sum(map(bool, cells)) for cells in plain if len(cells) == width)
-        numeric = [len(cells) == width and 2 * sum(map(is_number, cells)) > filled for cells in rows]
-        above = rows[: [*numeric, True].index(True) + 1]  # a name further down is a value
+        numeric = (i for i, cells in enumerate(rows) if len(cells) == width and 2 * sum(map(is_number, cells)) > filled)
+        above = rows[: next(numeric, len(rows)) + 1]  # a name further down is a value
         named = self._rows_with_name(above, names[0], width) if names else []
         if named:
             full = [i for i in named if len(rows[i]) == width and 2 * sum(map(bool, rows[i])) > filled]
@@ -226,12 +239,35 @@ class Table(TextSource):
         )
 
     def rows(self) -> Iterator[Row]:
-        """The rows of samples, with a cell for each column."""
+        return self._samples(self._records())
+
+    def blocks(self, size: int, number_types: Callable[[], NumberTypes]) -> Iterator[Block]:
+        lines = enumerate(self.lines(), 1)
+        for some in batched(lines, size, strict=False):
+            if block := self._regular_block(some, number_types()) or self._block_by_rows(some, lines):
+                yield block
+
+    def _block_by_rows(self, lines: Sequence[Line], following: Iterator[Line]) -> Block | None:
+        rows = list(self._samples(self._records_in(iter(lines), following)))
+        return Block.of_rows(rows) if rows else None
+
+    def _regular_block(self, lines: Sequence[Line], types: NumberTypes) -> Block | None:
+        """Return the block of lines that are certain to be a sample each. Their numbers tell them from a repeated header."""
+        first_number, first_line = lines[0]
+        if not types or self.delimiter == " " or first_number <= self.line or not first_line.strip():
+            return None
+        if self.header and all(is_number(self.first[column]) for column in types):
+            return None
+        _, last_line = lines[-1]
+        if _split(last_line, self.delimiter)[-1].endswith("\n"):
+            return None
+        return regular_block(lines, self.delimiter, len(self.first), types)
+
+    def _samples(self, records: Iterable[Row]) -> Iterator[Row]:
+        """Yield the records that are samples, with a cell for each column."""
         width = len(self.first)
         words = self.header and not all(is_number(name) for name in self.first if name)
-        has_rows = False
-        commented = False
-        for number, cells in self._records():
+        for number, cells in records:
             if number < self.line + self.header:
                 continue
             start = cells[0].strip()
@@ -239,11 +275,8 @@ class Table(TextSource):
                 if not any(map(str.strip, cells[1:])):
                     continue
                 if self._is_comment(number, cells):
-                    if not commented:
-                        self.note(
-                            f'line {number} begins with "#" and is left out as a comment, as are later lines like it'
-                        )
-                    commented = True
+                    first = self._first_comment = self._first_comment or number
+                    self.note(f'line {first} begins with "#" and is left out as a comment, as are later lines like it')
                     continue
             if len(cells) != width:
                 if any(map(str.strip, cells[width:])) or any(self.first[len(cells) :]):
@@ -256,10 +289,7 @@ class Table(TextSource):
             if words and start == self.first[0] and [cell.strip() for cell in cells] == self.first:
                 self.note("the header is repeated further down, where it is left out")
                 continue
-            has_rows = True
             yield number, cells
-        if not has_rows:
-            raise DataError(f"{self.path} has a header but no samples: it must hold a line for each sample")
 
 
 class Sheet(Table):
@@ -274,6 +304,9 @@ class Sheet(Table):
 
     def _records(self) -> Iterator[Row]:
         return ((number, cells) for number, cells in enumerate(self._cells, 1) if any(map(str.strip, cells)))
+
+    def blocks(self, size: int, number_types: Callable[[], NumberTypes]) -> Iterator[Block]:
+        return map(Block.of_rows, batched(self.rows(), size, strict=False))
 
 
 def rows_with(rows: list[list[str]], name: str) -> list[int]:
@@ -309,7 +342,7 @@ def _split(line: str, delimiter: str) -> list[str]:
     return (line.split() or [""]) if delimiter == " " else line.rstrip("\n").split(delimiter)
 
 
-def _continued(line: str, lines: Iterator[tuple[int, str]]) -> Iterator[str]:
+def _continued(line: str, lines: Iterator[Line]) -> Iterator[str]:
     yield line
     for _, following in lines:
         yield following

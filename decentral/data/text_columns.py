@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 from abc import abstractmethod
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
-from itertools import islice
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
 
 import numpy as np
 
@@ -14,6 +13,7 @@ from decentral.data import captions
 from decentral.data.captions import Caption
 from decentral.data.spool import Lists
 from decentral.data.table_source import Source, TypedTable
+from decentral.data.text_blocks import Block, NumberTypes, Row
 from decentral.data.typed_table import EXACT, Column, ColumnShelf, Kind, is_marker, is_number
 from decentral.errors import DataError
 from decentral.state import Array
@@ -36,9 +36,6 @@ PADDED = re.compile(r"\n *0\d+ *\n")
 
 Example = tuple[int, str]
 """A row, and its cell in some column."""
-
-Row = tuple[int, list[str]]
-"""The number of the line on which a row begins, and its cells."""
 
 
 @dataclass(frozen=True)
@@ -66,6 +63,10 @@ class TextSource(Source):
     def rows(self) -> Iterator[Row]:
         """Yield the rows of samples, with a cell for each column."""
 
+    @abstractmethod
+    def blocks(self, size: int, number_types: Callable[[], NumberTypes]) -> Iterator[Block]:
+        """Yield these rows, about `size` at a time. A block may hold columns as numbers whose types are known by then."""
+
 
 def read(source: TextSource, chosen: Sequence[int], categorical: Collection[int]) -> TypedTable:
     """Read these columns, and remove their thousands separators. Raises DataError if the decimal mark is in doubt."""
@@ -83,70 +84,91 @@ def parsed(
     source: TextSource, chosen: Sequence[int], categorical: Collection[int]
 ) -> tuple[TypedTable, dict[int, Example | None]]:
     """Parse the columns of plain numbers, while the others keep their cells. Also return a number with a point of each."""
-    numeric = {column for column in chosen if column not in categorical}
-    numbers: Lists[bytes] = Lists()
-    points: dict[int, Example] = {}
+    numbers = _NumberColumns({column for column in chosen if column not in categorical}, source.dialect.decimal)
     unread = sorted(set(range(len(source.first))) - set(chosen))
     called: dict[int, Caption] = {}
     lines: list[Array] = []
-    count = 0
     texts: Lists[Sequence[str]] = Lists()
-    kept: set[int] = set()  # the columns that are text from the first chunk on
-    for numbered, rows, cells in _chunks(source):
-        lines.append(np.array(numbered))
+    kept: set[int] = set()  # the columns that are text from the first block on
+    size = max(64, CHUNK // len(source.first))
+    for block in source.blocks(size, numbers.types):
         for column in unread:
-            called |= captions.by_row(cells[column], count)
-        for column in list(numeric):
-            joined = "\n".join(("", *cells[column], ""))
-            has_points = "." in joined
-            found = _floats(cells[column])
-            if (
-                found is None
-                or "_" in joined
-                or PADDED.search(joined)
-                or (has_points and source.dialect.decimal == ",")
-            ):
-                numeric.remove(column)
-                continue
-            numbers.append(column, found.tobytes(), found.nbytes)
-            if has_points and (column not in points or THOUSANDS["."].fullmatch(points[column][1])):
-                place, cell = _clearest(".", cells[column])
-                if column not in points or not THOUSANDS["."].fullmatch(cell):
-                    points[column] = count + place, cell
-        if not count:
-            kept = set(chosen) - numeric
+            called |= captions.by_row(block.cells[column], numbers.rows)
+        numbers.add(block)
+        if not lines:
+            kept = set(chosen) - numbers.columns
         for column in kept:
-            texts.append(column, cells[column], CELL_BYTES * len(rows))
-        count += len(rows)
+            texts.append(column, block.cells[column], CELL_BYTES * len(block.lines))
+        lines.append(block.lines)
+    if not lines:
+        raise DataError(f"{source.path} has a header but no samples: it must hold a line for each sample")
 
-    late = set(chosen) - numeric - kept
-    for _, rows, cells in _chunks(source) if late else ():  # a second pass, so that numbers are never kept as strings
-        for column in late:
-            texts.append(column, cells[column], CELL_BYTES * len(rows))
+    if late := set(chosen) - numbers.columns - kept:  # a second pass, so that numbers are never kept as strings
+        for block in source.blocks(size, numbers.types):
+            for column in late:
+                texts.append(column, block.cells[column], CELL_BYTES * len(block.lines))
     table = TypedTable(source, ColumnShelf(), np.concatenate(lines), called)
     for column in chosen:
-        if column in numeric:
-            found = np.frombuffer(b"".join(numbers.read(column)))
-            if column not in points and (np.abs(found) < EXACT).all() and not (found % 1).any():
-                found = found.astype(np.int64)
-            table.columns[column] = Column(Kind.NUMBERS, found)
+        if column in numbers.columns:
+            table.columns[column] = Column(Kind.NUMBERS, numbers.values(column))
         else:
             seen: dict[str, int] = {}
             codes = (seen.setdefault(cell, len(seen)) for chunk in texts.read(column) for cell in chunk)
             by_row = np.fromiter(codes, np.int64)
             table.columns[column] = Column.of_text(list(seen), by_row)
-    return table, {column: points.get(column) for column in sorted(numeric)}
+    return table, {column: numbers.points.get(column) for column in sorted(numbers.columns)}
 
 
-def _chunks(source: TextSource) -> Iterator[tuple[Sequence[int], Sequence[list[str]], list[tuple[str, ...]]]]:
-    """Yield some rows at a time: their line numbers, their cells by row, and their cells by column."""
-    rows = source.rows()
-    while chunk := list(islice(rows, max(64, CHUNK // len(source.first)))):
-        lines, cells = zip(*chunk, strict=True)
-        yield lines, cells, list(zip(*cells, strict=True))
+@dataclass
+class _NumberColumns:
+    """The columns that have had only plain numbers in the first `rows`. `points` has an example of those with a point."""
+
+    columns: set[int]
+    decimal: str | None
+    rows: int = 0
+    points: dict[int, Example] = field(default_factory=dict)
+    _pieces: Lists[bytes] = field(default_factory=Lists)
+
+    def types(self) -> NumberTypes:
+        """A column needs its spelling as long as its point may separate thousands."""
+        if not self.rows:
+            return {}
+        clear = [column for column in self.columns if not self._is_doubtful(column)]
+        return {column: np.float64 if column in self.points else np.int64 for column in clear}
+
+    def _is_doubtful(self, column: int) -> bool:
+        return column in self.points and THOUSANDS["."].fullmatch(self.points[column][1]) is not None
+
+    def add(self, block: Block) -> None:
+        for column in list(self.columns):
+            found = block.numbers[column] if column in block.numbers else self._parse(column, block.cells[column])
+            if found is None:
+                self.columns.remove(column)
+            else:
+                self._pieces.append(column, found.tobytes(), found.nbytes)
+        self.rows += len(block.lines)
+
+    def _parse(self, column: int, cells: Sequence[str]) -> Array | None:
+        """Return the values of plain numbers and note their points, or return None for other cells."""
+        joined = "\n".join(("", *cells, ""))
+        has_points = "." in joined
+        if "_" in joined or PADDED.search(joined) or (has_points and self.decimal == ","):
+            return None
+        found = _floats(cells)
+        if found is not None and has_points and (column not in self.points or self._is_doubtful(column)):
+            place, cell = _clearest(".", cells)
+            if column not in self.points or not THOUSANDS["."].fullmatch(cell):
+                self.points[column] = self.rows + place, cell
+        return found
+
+    def values(self, column: int) -> Array:
+        found = np.frombuffer(b"".join(self._pieces.read(column)))
+        if column not in self.points and (np.abs(found) < EXACT).all() and not (found % 1).any():
+            return found.astype(np.int64)
+        return found
 
 
-def _floats(cells: tuple[str, ...]) -> Array | None:
+def _floats(cells: Sequence[str]) -> Array | None:
     """The cells as finite numbers, or None if one is not."""
     try:
         found = np.fromiter(map(float, cells), np.float64, len(cells))
