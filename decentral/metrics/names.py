@@ -37,6 +37,8 @@ VANISHING = (*ERRORS, "consensus")
 """The metrics that an exact method takes to zero."""
 GRADIENTS = ("grad_norm_sq", "grad_norm_sq_worst")
 """Metrics that need ∇F."""
+SCREENED = ("grad_norm_sq", "grad_norm_sq_worst", "gap", "gap_worst", "loss")
+"""The targets whose first round can be found without a row in every round."""
 GAPS = ("gap", "gap_worst")
 """Metrics that need F*."""
 TEST_GROUPS = ("test", "test_agents", "test_worst")

@@ -13,7 +13,7 @@ from decentral.autotune import prices
 from decentral.experiment import Experiment
 from decentral.experiment.spacing import SHARE, spacing_by_work
 from decentral.loop import Setup
-from decentral.metrics.names import WORST
+from decentral.metrics.names import SCREENED, WORST
 from decentral.preparation.trace import FEW_AGENTS
 from decentral.storage.checkpoint import Checkpoint
 
@@ -56,5 +56,7 @@ def spaced(
 
 def _has_exact_checks(e: Experiment, setup: Setup, facts: Facts) -> bool:
     """Whether `target_checks` can rule out rounds without evaluating them. Any other target needs a row in every round."""
+    if "loss" in e.target and not (setup.problem.convex and "gap" in e.metrics):  # Its bound needs F*.
+        return False
     is_smooth = (setup.problem.convex or math.isfinite(facts.L)) and setup.problem.nonsmooth_term is None
-    return is_smooth and len(e.target) == 1 and e.target.keys() <= {*WORST, *WORST.values()}
+    return is_smooth and len(e.target) == 1 and e.target.keys() <= set(SCREENED)

@@ -73,6 +73,7 @@ def test_the_rounds_to_a_target_are_those_with_all_rows(metric, is_thinned):
     [
         ("grad_norm_sq", {}),
         ("gap", {}),
+        ("loss", {}),
         ("gap_worst", {"dtype": "float32"}),
         (WORST, {"faults": [{"round": 50, "agents": [1]}]}),
         ("grad_norm_sq", {"problem": "nonconvex-logistic"}),
@@ -84,11 +85,11 @@ def test_a_noisy_run_ends_in_its_deepest_dip_after_few_passes(metric, keys, monk
         "published": True,
         "algorithm": {"name": "d-psgd", "step_size": 0.5, "estimator": SGD},
     }
-    errors = run(name="whole", record={"every": 1, "metrics": [metric]}, **keys).trace[metric]
+    errors = run(name="whole", record={"every": 1, "metrics": ["loss", metric]}, **keys).trace[metric]
     passes = []
     evaluate = TargetChecks._errors_and_gradients
     monkeypatch.setattr(TargetChecks, "_errors_and_gradients", lambda *given: passes.append(1) or evaluate(*given))
-    outcome = run(target={metric: 1.001 * float(errors.min())}, **keys)
+    outcome = run(target={metric: float(np.sort(errors)[:2].mean())}, **keys)
     assert outcome.status == "target" and outcome.rounds == errors.argmin() > 100
     assert len(outcome.trace["round"]) + len(passes) < 32 + outcome.rounds / 2
 

@@ -8,7 +8,7 @@ halfway to the round in which the target is expected, and are of one of two kind
     plain       For any other target, a check is evaluated as a row, and the next one is again halfway.
 
 With a number of rounds, no round is skipped, because a noisy error may dip below the target in any of them. A target on the
-optimality gap is then screened too.
+optimality gap or the loss is then screened too.
 The fit of an estimator may end a few rounds late. Its checks are plain, and go all the way to the expected round.
 
 No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
@@ -24,13 +24,15 @@ import numpy as np
 
 from decentral.algorithms.run_length import LATE_SPACING, UNLIMITED, RowRounds
 from decentral.metrics.mean_model import Travel
-from decentral.metrics.names import GAPS, WORST
+from decentral.metrics.names import GAPS, SCREENED, WORST
 from decentral.runner.judging.course import Course
 from decentral.runner.judging.gradient_bound import GapBound, GradientBound, squared_norms
 from decentral.state import Agents, Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
 
+LOSSES = ("loss", *GAPS)
+"""The targets that a `GapBound` screens. It needs F*."""
 FIRST_CHECK = 2
 """This round gives the first estimate of the rate, which a run needs if it ends before its second row."""
 LEAST_SPACING = 0.02
@@ -95,15 +97,16 @@ class TargetChecks:
         self._bound: GradientBound | None = None
         if row_rounds.thins_out and self._can_screen() and not may_end_late:
             setup = course.setup
-            kind = GapBound if self._metric in GAPS else GradientBound
+            kind = GapBound if self._metric in LOSSES else GradientBound
             slack = 0.0 if self.is_auto else SLACK
             self._bound = kind(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound, slack)
 
     def _can_screen(self) -> bool:
-        if len(self.target) != 1 or (self._metric in GAPS and self.is_auto):
+        if len(self.target) != 1 or self._metric not in SCREENED:
             return False
-        has_plain_mean = self.course.metrics.shared.travel is Travel.SUM
-        return self._metric in WORST.values() or (self._metric in WORST and has_plain_mean)
+        if self._metric in LOSSES and (self.is_auto or self.objective.f_star is None):
+            return False
+        return self._metric in WORST.values() or self.course.metrics.shared.travel is Travel.SUM
 
     def stored(self) -> dict[str, Any]:
         """Return the fields of a checkpoint."""
@@ -189,7 +192,11 @@ class TargetChecks:
 
     @property
     def _level(self) -> float:
+        """That of the gap, if the target is on the loss."""
         (level,) = self.target.values()
+        if self._metric == "loss":
+            assert self.objective.f_star is not None
+            return level - self.objective.f_star
         return level
 
     def _bounds(self, x: Array) -> Array:
@@ -208,7 +215,7 @@ class TargetChecks:
         """Evaluate the models of round k until one misses the target, and let the bound learn from that one. COLLECTIVE."""
         assert self._bound is not None
         agents = self.hood.graph.n_agents
-        if self._metric in WORST:
+        if self._metric not in WORST.values():
             mean = self.hood.sum(x.sum(axis=0, dtype=np.float64)) / agents
             (error,), (gradient,) = self._errors_and_gradients(mean[None])
             if error <= self._level:
@@ -230,8 +237,8 @@ class TargetChecks:
         return True
 
     def _errors_and_gradients(self, points: Array) -> tuple[Array, Array]:
-        """Return the target's metric (K,) and the gradients (K, d) at points that all ranks have. COLLECTIVE."""
-        if self._metric not in GAPS:
+        """Return what `_level` limits (K,) and the gradients (K, d) at points that all ranks have. COLLECTIVE."""
+        if self._metric not in LOSSES:
             gradients = self.objective.gradients(points)
             return squared_norms(gradients), gradients
         losses, gradients = self.objective.losses_and_gradients(points)
