@@ -3,6 +3,8 @@
 #
 #   decentral   MPICH with conda's mpi4py, made by the commands of "With conda" in docs/installation.md
 #   intel       Intel MPI with PyPI's mpi4py, on the newest Python
+#
+# Both compile the kernels into this clone, where any Python of the same version loads them. So keep their optimization.
 set -eo pipefail # conda's activation scripts read unset variables
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 command -v micromamba >/dev/null || { echo "environments: there is no micromamba, so the tests of other MPIs will be skipped"; exit 0; }
@@ -10,7 +12,6 @@ command -v micromamba >/dev/null || { echo "environments: there is no micromamba
 
 export MAMBA_ROOT_PREFIX=$(realpath -m "${DECENTRAL_VENV:-.venv}")/conda MAMBA_ALWAYS_YES=true MAMBA_QUIET=true
 export PIP_QUIET=1 PIP_NO_COMPILE=0 PIP_ROOT_USER_ACTION=ignore PIP_DISABLE_PIP_VERSION_CHECK=1
-export PATH=$PWD/tests/mpis:$PATH CC=quick_cc.sh
 manual=$(sed -n '/^## With conda/,/^```$/p' docs/installation.md | sed '1,/^```bash/d; $d')
 stamp=$(cat - launch/environment.yml setup.py decentral/kernels/*.[ch] tests/mpis/environments.sh <<<"$manual" | cksum)
 [[ $(cat "$MAMBA_ROOT_PREFIX/installed" 2>/dev/null) != "$stamp" ]] || exit 0
