@@ -67,9 +67,9 @@ def configured(name, names=("consensus", "grad_norm_sq"), saves=3, **keys):
     return decentral.configure(name=name, graph=f"ring:{ranks.size}", problem=problem, rounds=20, record=record, **keys)
 
 
-def stop_and_resume():
+def stop_and_resume(name):
     """The latest checkpoint has a damaged part."""
-    experiment = configured("resumed")
+    experiment = configured(name)
     assert run_or_stop(experiment, watch=Stop()).rounds == 6
     if ranks.rank == 0:
         latest = experiment.folder / "checkpoint" / "round-6.npz"
@@ -131,8 +131,12 @@ def main():
     mpi.Watched.__getattr__ = counted
     checkpoint.opened = counted_file
     tracemalloc.start()
-    resumed = stop_and_resume()
+    resumed = stop_and_resume("resumed")
     found = {**costs, "memory": tracemalloc.get_traced_memory()[1]}
+    tracemalloc.stop()
+    tracemalloc.start()
+    stop_and_resume("repeated")  # for the same reason as in `peak_memory`
+    found["memory"] = min(found["memory"], tracemalloc.get_traced_memory()[1])
     tracemalloc.stop()
 
     costs.clear()
