@@ -1,4 +1,4 @@
-"""Hold a block of a text table by column. NumPy parses a regular block at once, several times as fast as row by row."""
+"""Hold a block of a text table by column. NumPy parses a regular block at once, which is faster than row by row."""
 
 from __future__ import annotations
 
