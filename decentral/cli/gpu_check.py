@@ -7,8 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from itertools import groupby
-from operator import itemgetter
 
 import numpy as np
 
@@ -17,12 +15,12 @@ from decentral._version import __version__
 from decentral.cli.bench import gpu as bench
 from decentral.errors import ConfigError
 from decentral.experiment import parse
-from decentral.kernels import gpu
 from decentral.kernels.devices import Device
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import prepare
-from decentral.self_check import gpu_fallback, gpu_kernels, gpu_samples
+from decentral.self_check import gpu_kernels
+from decentral.self_check.operations import OPERATIONS
 from decentral.state import Array
 
 WIDTHS = (2, 4, 8)
@@ -95,21 +93,21 @@ def _print_versions(device: Device, torch_version: str) -> None:
 
 def _compare() -> int:
     """Print a line for each function, and one for each failure. Returns the number of failures."""
-    cases = sorted(gpu_samples.all_cases(WIDTHS), key=lambda case: gpu_samples.FUNCTIONS.index(case[0]))
-    ways = {"plain CuPy": gpu_fallback} if kernels.disabled else {"CUDA": gpu, "plain CuPy": gpu_fallback}
+    ways = ["plain CuPy"] if kernels.disabled else ["CUDA", "plain CuPy"]
     say(f"\nTest cases that match the CPU (float32 and float64, quantization to {', '.join(map(str, WIDTHS))} bits)")
     if kernels.disabled:
         say("The CUDA kernels are not checked, because DECENTRAL_KERNELS=numpy is set.")
     say(f"{'':<32}" + "".join(f"{way:>12}" for way in ways))
     count = 0
-    for name, group in groupby(cases, itemgetter(0)):
-        own, line = list(group), f"{name:<32}"
+    for name, operation in OPERATIONS.items():
+        own, line = list(operation.cases(WIDTHS)), f"{name:<32}"
         failures: list[str] = []
-        for way, functions in ways.items():
+        for way in ways:
+            function = operation.cuda if way == "CUDA" else operation.numpy
             passed = 0
             for case in own:
                 try:
-                    failure = gpu_kernels.check(case, functions).failure
+                    failure = gpu_kernels.check(operation, case, function).failure
                 except ConfigError as error:  # of a kernel that the fallback calls
                     failure = str(error)
                 if failure and gpu_kernels.unusable():

@@ -224,11 +224,6 @@ def unpack_bits(stream: Array, count: int) -> Array:
     return bits.reshape(len(stream), 8 * stream.shape[1])[:, :count]
 
 
-def put_in_rows(out: Array, places: Array, values: Array | int) -> None:
-    """Write `values` to the indices `places` (rows, k) of each row of `out`. CuPy 13 has no `put_along_axis`."""
-    out[kernels.namespace(out).arange(len(out))[:, None], places] = values
-
-
 def refuse_non_finite(v: Array) -> None:
     """Check that the input of a compressor's `encode` is finite.
 

@@ -31,7 +31,7 @@ from typing import Any
 import numpy as np
 
 from decentral import kernels
-from decentral.compressors.base import bits_for, contiguous, pack_bits, put_in_rows, unpack, unpack_bits
+from decentral.compressors.base import bits_for, contiguous, pack_bits, unpack, unpack_bits
 from decentral.errors import damaged
 from decentral.state import Array
 
@@ -72,7 +72,7 @@ class Places:
         bits = xp.zeros((len(places), self._bits + 1), np.uint8)  # The extra bit is not sent.
         if low:
             bits[:, : self.k * low] = (places[:, :, None] >> xp.arange(low) & 1).reshape(len(places), self.k * low)
-        put_in_rows(bits, self.k * low + (places >> low) + self._offsets(xp), 1)
+        np.put_along_axis(bits, self.k * low + (places >> low) + self._offsets(xp), 1, axis=1)
         return pack_bits(bits[:, : self._bits])
 
     def unpack(self, stream: Array) -> Array:

@@ -18,13 +18,13 @@ from decentral.compressors.base import (
     bits_for,
     contiguous,
     expect,
-    put_in_rows,
     refuse_non_finite,
     value_bits,
 )
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.quantize import Quantize
 from decentral.errors import ConfigError, NonFiniteError, damaged
+from decentral.kernels.gpu.largest import SAMPLES
 from decentral.random import Key, Purpose, sample_batches
 from decentral.state import Array
 
@@ -113,7 +113,7 @@ def plain_scatter(places: Array, values: Array, out: Array, step: float | None) 
         values = np.take_along_axis(out, places, axis=1) + step * values
     else:
         out[...] = 0
-    put_in_rows(out, places, values)
+    np.put_along_axis(out, places, values, axis=1)
     return out
 
 
@@ -234,7 +234,11 @@ def write_largest(
     if backend is not None:
         u = None if minus is None else contiguous(minus)
         call = contiguous(v), u, payload, start, places.k, places.low, values
-        bad = backend.top_k(*call) if backend is kernels.sparse else backend.top_k(*call, stream)
+        bad = (
+            backend.top_k(*call)
+            if backend is kernels.sparse
+            else backend.top_k(*call, backend.search_of(v, u, places.k, stream))
+        )
         if bad is not None:
             raise NonFiniteError(bad)
         return
@@ -289,11 +293,13 @@ class TopK(Largest):
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         expect(payload, self.nbytes(d, dtype))
-        if device := kernels.device_of(payload):
+        device = kernels.device_of(payload)
+        if device is not None and d <= SAMPLES:  # One launch reads a short row.
             code = self.places(d)
-            entries: tuple[Array, Array] | None = device.top_k_read(contiguous(payload), d, code.k, code.low, dtype)
-            if entries is not None:
-                return entries
+            places = device.empty((len(payload), code.k), np.int64)
+            values = device.empty((len(payload), code.k), dtype)
+            device.top_k_read(contiguous(payload), d, code.low, places, values)
+            return places, values
         cut = self.kept(d) * np.dtype(dtype).itemsize
         return self.places(d).unpack(payload[:, cut:]), as_values(payload[:, :cut], dtype)
 

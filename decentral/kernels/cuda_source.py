@@ -11,13 +11,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
-FILES = (
-    *("tile.cuh", "random.cu", "sums.cu", "scales.cu", "sign.cu", "quantize.cu"),
-    *("absolute.cu", "places.cu", "sample.cu", "top_k.cu", "primal_dual.cu", "pairs.cu", "eden.cu"),
-    *("blend.cu", "minibatch.cu", "short_rows.cu"),
-)
+FOLDER = Path(__file__).parent / "cuda"
+INCLUDE = re.compile(r'^#include "(.+)"$', re.MULTILINE)
 DEFINITION = re.compile(
     r"^(?:template <(?P<parameters>[^>\n]*)>\s+)?(?P<head>KERNEL |__global__ [^\n]*\n +)(?P<name>\w+)(?P<rest>\(.*?^\})",
     re.MULTILINE | re.DOTALL,
@@ -27,9 +25,9 @@ DEFINITION = re.compile(
 @cache
 def source() -> str:
     """Return the source of all kernels, as ASCII because CuPy writes it to a file in the encoding of the locale."""
-    texts = ((Path(__file__).parent / "cuda" / name).read_text(encoding="utf-8") for name in FILES)
-    lines = (line for text in texts for line in text.splitlines() if not line.startswith('#include "'))
-    return "\n".join(lines).encode("ascii", "replace").decode()
+    texts = {path.name: path.read_text(encoding="utf-8") for path in sorted(FOLDER.glob("*.cu*"))}
+    order = TopologicalSorter({name: INCLUDE.findall(text) for name, text in texts.items()}).static_order()
+    return "\n".join(INCLUDE.sub("", texts[name]) for name in order).encode("ascii", "replace").decode()
 
 
 def symbol(name: str) -> str:

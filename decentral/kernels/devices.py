@@ -13,15 +13,16 @@ from __future__ import annotations
 import errno
 import sys
 from collections.abc import Callable
+from enum import Enum, auto
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from decentral import kernels
 from decentral.errors import ConfigError, NonFiniteError, damaged, install_command, integer_of
-from decentral.kernels import gpu, gpu_blend
-from decentral.kernels.gpu_functions import function_of
+from decentral.kernels import gpu
+from decentral.kernels.gpu import largest, quantizers, sums
 
 Array = np.ndarray[Any, Any]
 UNWRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR)
@@ -139,18 +140,15 @@ def _likely_cause(error: str, runtime: Any) -> str:
     return ""
 
 
-class _Forwarded:
-    """A descriptor that forwards to the function of the same name in `Device.functions`, or on the class in `gpu`."""
+class Flags(Enum):
+    """What it means that an operation flags a row."""
 
-    def __set_name__(self, owner: type, name: str) -> None:
-        self.name = name
-
-    def __get__(self, device: Device | None, owner: type | None = None) -> Any:
-        return function_of(gpu if device is None else device.functions, self.name)
+    SENT = auto()  # The row must not be sent.
+    RECEIVED = auto()  # The row is invalid.
 
 
 class Device:
-    """One GPU. It copies arrays in both directions, and wraps the functions of `kernels.gpu` with deferred errors.
+    """One GPU. It copies arrays in both directions, and has a method for each operation of `self_check.operations`.
 
     Attributes:
         number: CUDA's index of the GPU.
@@ -158,14 +156,14 @@ class Device:
         round: The round of the last message.
         refused_of: The number of rows of the array for which `fetch` last raised NonFiniteError.
         holds_errors: If set, `fetch` raises nothing, and leaves the errors for `clear_errors`.
-        functions: The module `gpu`, or a `self_check.gpu_kernels.Checked`, which verifies each kernel before its use.
+        functions: The `self_check.gpu_kernels.Checked` that has provided the operations, and records their checks.
     """
 
     def __init__(self, number: int, name: str):
         self.number, self.name = number, name
         self.round = self.refused_of = 0
         self.holds_errors = False
-        self.functions: Any = gpu
+        self.functions: Any = None
         # Error flags, one int32 per row, keyed by the number of rows of the checked array.
         self._refused: dict[int, Any] = {}  # Rows that must not be sent.
         self._damaged: dict[int, Any] = {}  # Received rows that are invalid.
@@ -245,62 +243,38 @@ class Device:
 
     # --- kernels ---
 
-    words, halves = _Forwarded(), _Forwarded()
-    total, disagreement = _Forwarded(), _Forwarded()
-    blend, minibatch_estimate = _Forwarded(), _Forwarded()
-    can_blend = staticmethod(gpu_blend.can_blend)
-    pack_places, scatter, sample_places = _Forwarded(), _Forwarded(), _Forwarded()
-    correct, correct_all, gain = _Forwarded(), _Forwarded(), _Forwarded()
-    inner_step, inner_gains, inner_pull, blend_runs = _Forwarded(), _Forwarded(), _Forwarded(), _Forwarded()
-    pairs_propose, pairs_encode, pairs_verify = _Forwarded(), _Forwarded(), _Forwarded()
-    pairs_integers, pairs_widen, pairs_apply = _Forwarded(), _Forwarded(), _Forwarded()
+    def provide(self, name: str, function: Callable[..., Any], flags: Flags | None) -> None:
+        """Make an operation a method, which is called like its C function.
 
-    def quantize_encode(self, seed: int, round: int, tag: int, ids: Array, *rest: Any) -> None:
-        self._encode(ids, self.functions.quantize_encode, seed, round, tag, ids, *rest)
+        With `flags`, the function gets one for each row of its first array. The method reports no invalid row, and `fetch` does.
+        """
 
-    def absolute_encode(self, seed: int, round: int, tag: int, ids: Array, *rest: Any) -> None:
-        self._encode(ids, self.functions.absolute_encode, seed, round, tag, ids, *rest)
+        def encode(*arguments: Any) -> None:
+            function(*arguments, _flags(self._refused, _first_array(arguments)))
 
-    def eden_encode(self, seeds: Array, *rest: Any) -> None:
-        self._encode(seeds, self.functions.eden_encode, seeds, *rest)
+        def decode(*arguments: Any) -> bool:
+            function(*arguments, _flags(self._damaged, _first_array(arguments)))
+            return True
 
-    def sign_encode(self, v: Array, *rest: Any) -> None:
-        self._encode(v, self.functions.sign_encode, v, *rest)
+        methods = {None: function, Flags.SENT: encode, Flags.RECEIVED: decode}
+        setattr(self, name, methods[flags])
 
-    def top_k(
-        self,
-        v: Array,
-        minus: Array | None,
-        payload: Array,
-        start: int,
-        k: int,
-        low: int,
-        values: Array | None,
-        stream: int,
-    ) -> None:
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., Any]: ...
+
+    can_blend = staticmethod(sums.can_blend)
+
+    def search_of(self, v: Array, minus: Array | None, k: int, stream: int) -> Array:
+        """Return the argument `search` of `top_k` for a sequence of calls."""
         key = stream, v.shape, v.dtype.char, k, minus is None
         search = self._searches.pop(key, None)
         if search is None:
-            search = gpu.cupy().zeros((len(v), gpu.SEARCH), np.int64)
+            search = gpu.cupy().zeros((len(v), largest.SEARCH), np.int64)
         self._searches[key] = search
         if len(self._searches) > SEARCHES:
             del self._searches[next(iter(self._searches))]
-        self._encode(v, self.functions.top_k, v, minus, payload, start, k, low, values, search)
-
-    def top_k_read(self, payload: Array, d: int, k: int, low: int, dtype: Any) -> tuple[Array, Array] | None:
-        """Return the indices and values (rows, k) of a top-k payload, or None if its rows are too long for one launch."""
-        if d > gpu.SAMPLES:
-            return None
-        places = self.empty((len(payload), k), np.int64)
-        values = self.empty((len(payload), k), dtype)
-        self._decode(function_of(self.functions, "top_k_read"), payload, d, low, places, values)
-        return places, values
-
-    def quantize_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._decode(self.functions.quantize_decode, payload, *rest)
-
-    def quantize_advance(self, payload: Array, *rest: Any) -> bool:
-        return self._decode(self.functions.quantize_advance, payload, *rest)
+        return search
 
     def mix(
         self,
@@ -314,29 +288,10 @@ class Device:
         *grid: Any,
     ) -> bool | None:
         """Like `mix` of the C extension. Return None and do nothing if the rows are uncompressed or too many."""
-        if not grid[0] or rows > gpu.most_mixed(out.dtype):
+        if not grid[0] or rows > quantizers.most_mixed(out.dtype):
             return None
         payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([part for _, part in blocks])
-        return self._decode(self.functions.quantize_mix, payload, u, ptr, head, weights, out, *grid)
-
-    def absolute_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._decode(self.functions.absolute_decode, payload, *rest)
-
-    def eden_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._decode(self.functions.eden_decode, payload, *rest)
-
-    def sign_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._decode(self.functions.sign_decode, payload, *rest)
-
-    def unpack_places(self, stream: Array, *rest: Any) -> bool:
-        return self._decode(self.functions.unpack_places, stream, *rest)
-
-    def _encode(self, rows: Array, encode: Callable[..., Any], *args: Any) -> None:
-        encode(*args, _flags(self._refused, rows))
-
-    def _decode(self, decode: Callable[..., Any], payload: Array, *rest: Any) -> bool:
-        decode(payload, *rest, _flags(self._damaged, payload))
-        return True
+        return bool(self.quantize_mix(payload, u, ptr, head, weights, out, *grid))
 
     def all_finite(self, v: Array, to_send: bool = False) -> bool:
         """Flag the rows of v that hold NaN or infinity for the next `fetch`, and return True."""
@@ -347,6 +302,11 @@ class Device:
         for row in range(len(v)):
             flags[row : row + 1] |= ~np.isfinite(v[row]).all()
         return True
+
+
+def _first_array(arguments: tuple[Any, ...]) -> Array:
+    first: Array = next(a for a in arguments if getattr(a, "ndim", 0))
+    return first
 
 
 def _flags(by_rows: dict[int, Any], v: Array) -> Any:

@@ -142,7 +142,7 @@ def share_with_torch(device: Device) -> None:
     cuda.set_device(own)
     if (displaced := _displaced_streams.get()) is not None:
         displaced.append(gpu.cupy().cuda.get_current_stream())
-    gpu.external_stream(cuda.current_stream(own.index).cuda_stream, own.index).use()
+    gpu.cupy().cuda.Stream.from_external(cuda.current_stream(own.index)).use()
     if import_torch().__version__ < TELLS_DEFAULT:
         _limit_tf32()  # The user's function then makes a visible change if it turns TF32 on.
 

@@ -1,7 +1,7 @@
 """A GPU compares each CUDA kernel with the CPU before it first uses it, and replaces one that fails by plain CuPy operations.
 
-The unit of the check is a case of `gpu_samples`: a function of `kernels.gpu` in one instantiation. The replacement, `gpu_fallback`,
-gives the same messages, so ranks need not agree on which of the two they use.
+The unit of the check is a case: a row of the table in `operations`, in one instantiation. The replacement is the row's NumPy
+definition. It gives the same messages, so ranks need not agree on which of the two they use.
 """
 
 from __future__ import annotations
@@ -19,17 +19,14 @@ from decentral import kernels, logs
 from decentral.algorithms.base import compressor_of
 from decentral.errors import ConfigError
 from decentral.kernels import devices, gpu
-from decentral.kernels.gpu_functions import function_of
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.device_samples import device_samples_of
 from decentral.random import Key, Purpose
-from decentral.self_check import gpu_fallback, gpu_samples
-from decentral.self_check.gpu_samples import Case
+from decentral.self_check.operations import OPERATIONS
+from decentral.self_check.operations.operation import Operation, Parameters
 
 log = logs.Logger(__name__, stderr=True)
-TO_ROUNDING = ("correct", "correct_all", "gain", "minibatch_estimate")
-"""These functions sum in another order on the CPU, so they agree only up to rounding. All others must agree bitwise."""
 SEND = "`decentral check --gpu` tests all kernels"
 
 
@@ -67,7 +64,7 @@ def choose(name: str, local_rank: int = 0, rank: int = 0, cublas: bool = False) 
             ) from None
         if cublas:
             _check_cublas(device)
-        device.functions = Checked(rank)
+        Checked(rank).equip(device)
     return device
 
 
@@ -94,20 +91,20 @@ def first_error(error: BaseException) -> str:
     return f"{type(error).__name__}: {line[:300]}".rstrip(":. ")
 
 
-def check(case: Case, functions: Any = gpu) -> Verdict:
+def check(operation: Operation, parameters: Parameters, function: Callable[..., Any]) -> Verdict:
     """Run a GPU function and its CPU version on the same sample input, and return whether and how the results differ.
 
     Args:
-        case: The name of the function, followed by the parameters of its sample input.
-        functions: The module to test: `gpu` for the CUDA kernels, or `gpu_fallback`. The call waits for the device.
+        parameters: Those of the sample input.
+        function: The version to run on the device, `operation.cuda` or `operation.numpy`. The call waits for it.
     """
-    name, cupy = case[0], gpu.cupy()
+    name, cupy = operation.name, gpu.cupy()
     with gpu.recording() as recorded:
-        launched = recorded if functions is gpu else []  # the kernels that a fallback calls have their own checks
-        for call in gpu_samples.arguments(case):
+        launched = recorded if function is operation.cuda else []  # A fallback's kernels have their own checks.
+        for call in operation.calls(parameters):
             try:
                 on_device = [cupy.asarray(a) if isinstance(a, np.ndarray) else a for a in call]
-                function_of(functions, name)(*on_device)
+                function(*on_device)
                 found = {i: cupy.asnumpy(on_device[i]) for i, a in enumerate(call) if isinstance(a, np.ndarray)}
             except MemoryError, ConfigError:
                 raise
@@ -117,8 +114,8 @@ def check(case: Case, functions: Any = gpu) -> Verdict:
                 what = "fails to run" if compiles else "does not compile"
                 names = launched if compiles else launched[-1:]  # the error of a launch may arrive after later launches
                 return Verdict(_distinct(launched), f"{_subject(name, names)} {what} ({first_error(error)})")
-            getattr(gpu_fallback, name)(*call)
-            if wrong := sum(_mismatches(call[i], a, name in TO_ROUNDING) for i, a in found.items()):
+            operation.numpy(*call)
+            if wrong := sum(mismatches(call[i], a, operation.is_exact) for i, a in found.items()):
                 how = f"differs from the CPU in {wrong} {'entry' if wrong == 1 else 'entries'} of a sample"
                 return Verdict(_distinct(launched), f"{_subject(name, launched)} {how}")
     return Verdict(_distinct(launched))
@@ -135,15 +132,16 @@ def _subject(function: str, launched: list[str]) -> str:
     return names[0] if names else function
 
 
-def _mismatches(expected: Any, found: Any, to_rounding: bool) -> int:
-    if to_rounding and expected.dtype.kind == "f":
+def mismatches(expected: Any, found: Any, is_exact: bool) -> int:
+    """Count the entries that differ, in their bits or by more than rounding."""
+    if not is_exact and expected.dtype.kind == "f":
         return int(np.count_nonzero(~np.isclose(found, expected, rtol=64 * np.finfo(expected.dtype).eps, atol=0)))
     bits = f"u{expected.itemsize}"
     return int(np.count_nonzero(found.view(bits) != expected.view(bits)))
 
 
 class Checked:
-    """The functions of `kernels.gpu`. The first call of each case checks it, and selects the kernel or the fallback.
+    """The operations of a device. The first call of each case checks it, and selects the kernel or the fallback.
 
     Attributes:
         record: The results so far, for run.json. "passed" lists kernels, "failed" lists the failures, and "fallback"
@@ -154,39 +152,44 @@ class Checked:
     def __init__(self, rank: int = 0):
         self.rank, self.quiet = rank, False
         self.record: dict[str, list[str]] = {"passed": [], "failed": [], "fallback": []}
-        self._selected: dict[Case, Callable[..., Any]] = {}
-        for name in gpu_samples.FUNCTIONS:
-            setattr(self, name, partial(self._call, name))
+        self._selected: dict[tuple[str, Parameters], Callable[..., Any]] = {}
+
+    def equip(self, device: devices.Device) -> None:
+        """Give the device its operations."""
+        device.functions = self
+        for operation in OPERATIONS.values():
+            device.provide(operation.name, partial(self._call, operation), operation.flags)
 
     def note(self, key: str, *entries: str) -> None:
         """Add entries to a list of the record, without duplicates."""
         self.record[key][:] = dict.fromkeys([*self.record[key], *entries])
 
-    def _call(self, name: str, *arguments: Any) -> None:
-        case = gpu_samples.case_of(name, arguments)
+    def _call(self, operation: Operation, *arguments: Any) -> None:
+        parameters = operation.parameters(*arguments)
+        case = operation.name, parameters
         if case not in self._selected:
-            self._selected[case] = function_of(self._select(case), name)
+            self._selected[case] = self._select(operation, parameters)
         self._selected[case](*arguments)
 
-    def _select(self, case: Case) -> Any:
-        """Return `gpu` or `gpu_fallback`. Raises ConfigError if neither works."""
-        verdict = Verdict(()) if kernels.disabled else check(case)
+    def _select(self, operation: Operation, parameters: Parameters) -> Callable[..., Any]:
+        """Return the CUDA version or the fallback. Raises ConfigError if neither works."""
+        verdict = Verdict(()) if kernels.disabled else check(operation, parameters, operation.cuda)
         if not kernels.disabled and not verdict.failure:
             self.note("passed", *verdict.launched)
-            return gpu
+            return operation.cuda
         if verdict.failure and (error := unusable()):
             raise ConfigError(
                 f"the CUDA kernel {verdict.failure}, and this process cannot use the GPU after that ({error}). Restart with "
                 f"DECENTRAL_KERNELS=numpy, which uses plain CuPy operations. {SEND}"
             )
-        if failure := check(case, gpu_fallback).failure:
+        if failure := check(operation, parameters, operation.numpy).failure:
             kernel = f"the CUDA kernel {verdict.failure}, and " if verdict.failure else ""
             raise ConfigError(f'{kernel}with plain CuPy operations {failure}: use device = "cpu". {SEND}')
-        self.note("fallback", case[0])
+        self.note("fallback", operation.name)
         if verdict.failure:
             self.note("failed", verdict.failure)
             self._warn(verdict.failure)
-        return gpu_fallback
+        return operation.numpy
 
     def _warn(self, failure: str) -> None:
         if self.quiet:

@@ -70,7 +70,7 @@ def _current_stream(number: int) -> Iterator[None]:
     stream, known = cuda.current_stream(number), _streams[number]
     others = [other for other in known if other != stream]
     if stream not in known:
-        known[stream] = gpu.external_stream(stream.cuda_stream, number)
+        known[stream] = gpu.cupy().cuda.Stream.from_external(stream)
         for other in others:
             stream.wait_stream(other)
     try:

@@ -4,7 +4,7 @@ import pytest
 
 from decentral.cli import gpu_check, main
 from decentral.kernels import cuda_source, gpu
-from decentral.self_check import gpu_samples
+from decentral.self_check.operations import OPERATIONS
 
 
 @pytest.fixture(autouse=True)
@@ -16,8 +16,7 @@ def short_timings(monkeypatch):
 @pytest.fixture
 def shortened(monkeypatch):
     """Leave out the timings, and the samples of all functions but `total`. The rounds remain."""
-    cases = [case for case in gpu_samples.all_cases(gpu_check.WIDTHS) if case[0] == "total"]
-    monkeypatch.setattr(gpu_samples, "all_cases", lambda widths: cases)
+    monkeypatch.setattr(gpu_check, "OPERATIONS", {"total": OPERATIONS["total"]})
     monkeypatch.setattr(gpu_check, "_print_times", lambda *arguments: 0)
 
 

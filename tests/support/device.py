@@ -12,11 +12,12 @@ from decentral import algorithms, kernels
 from decentral.estimators import Oracle
 from decentral.estimators import build as estimator
 from decentral.experiment import parse
-from decentral.kernels import devices, gpu
+from decentral.kernels import gpu
 from decentral.problems import Quadratic
 from decentral.state import rows
 from tests.cases import facts_of, hood_of
 from tests.kernels.gpu import strict
+from tests.support.operations import choose_unchecked
 
 COMPRESSORS = ({"name": "identity"}, {"name": "quantize", "bits": 7}, {"name": "top-k", "k": 2})
 
@@ -31,7 +32,7 @@ def stand_in(monkeypatch):
         monkeypatch.setattr(kernels, "device", None)
         monkeypatch.setattr(kernels, "disabled", False)
         gpu.kernel.cache_clear()
-        return devices.choose("cuda", local_rank=2)
+        return choose_unchecked("cuda", local_rank=2)
 
     yield put
     gpu.kernel.cache_clear()

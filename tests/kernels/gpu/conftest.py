@@ -1,10 +1,11 @@
-"""The CUDA kernels where there is a device, and on the CPU by emulator.h, through the same decentral/kernels/gpu.py."""
+"""The CUDA kernels where there is a device, and on the CPU by emulator.h, through the same decentral/kernels/gpu."""
 
 from __future__ import annotations
 
 import ctypes
 import fcntl
 import platform
+import re
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -17,57 +18,16 @@ import pytest
 
 from decentral.kernels import cuda_source, gpu
 from tests.support.device import cuda, stand_in  # noqa: F401
+from tests.support.operations import kernel_names
 from tests.support.self_check import cupy  # noqa: F401
 
-REALS, WIDTHS = ("float", "double"), range(1, 18)
 ARCHS = 700, 800
 """The values of __CUDA_ARCH__ of the emulator's two libraries, which take the kernels in turn."""
 HERE = Path(__file__).parent
 
 
-def kernel_names(widths=WIDTHS, differences=("false", "true")):
-    """The C++ names of the kernels that gpu.py launches, for some widths of codes, encoders of rows or of differences."""
-    yield from ("words", "halves", "finish_scales", "top_k_scan", "top_k_pick", "pairs_verify", "pairs_widen")
-    yield from (
-        "pack_places",
-        "count_places",
-        "scan_places",
-        "unpack_places",
-        "check_places",
-        "sample_first",
-        "sample_places",
-    )
-    for real in REALS:
-        for name in (
-            "blend",
-            "total",
-            "disagreement",
-            "part_norms",
-            "sign_encode",
-            "sign_decode",
-            "absolute_encode",
-            "absolute_decode",
-        ):
-            yield f"{name}<{real}>"
-        yield from (
-            f"top_k_{step}<{real}>" for step in ("sample", "filter", "digits", "count", "write", "short", "read")
-        )
-        yield from (f"primal_dual_{name}<{real}>" for name in ("correct", "correct_all", "gain"))
-        yield from (f"primal_dual_{name}<{real}>" for name in ("inner_step", "inner_gains", "inner_pull", "blend_runs"))
-        yield from (f"pairs_{name}<{real}>" for name in ("propose", "encode", "integers", "apply"))
-        yield from (f"minibatch_{step}<{real}>" for step in ("coefficients", "chunks", "finish"))
-        yield from (f"scatter<{real}, {add}>" for add in ("false", "true"))
-        for width in widths:
-            norms = (gpu.LARGEST, gpu.TWO_NORM, gpu.GIVEN)
-            yield from (f"quantize_encode<{real}, {width}, {minus}, {norm}>" for minus in differences for norm in norms)
-            yield from (f"quantize_decode<{real}, {width}, {advance}>" for advance in ("false", "true"))
-            if width <= 4:
-                yield from (f"eden_{name}<{real}, {width}>" for name in ("encode", "decode"))
-            yield f"quantize_mix<{real}, {width}>"
-
-
 class Emulator:
-    """What gpu.py uses of CuPy, on NumPy arrays."""
+    """What kernels.gpu uses of CuPy, on NumPy arrays."""
 
     first_block = 0  # blocks before it are left out
     empty, zeros, empty_like, isfinite = map(staticmethod, (np.empty, np.zeros, np.empty_like, np.isfinite))
@@ -75,6 +35,7 @@ class Emulator:
     cuda = SimpleNamespace(Device=lambda: SimpleNamespace(id=0))
 
     def __init__(self, folder: Path, compiler: str, names):
+        names = sorted(names)  # Variants of one kernel are then adjacent, and go to different libraries.
         parts = [names[i::2] for i in range(2)]
         with ThreadPoolExecutor() as pool:
             stems = [folder / f"kernels{i}" for i in range(2)]
@@ -129,11 +90,6 @@ class Emulator:
         assert wrong == 0, f"argument {wrong} of {name}"
 
 
-@pytest.fixture(name="kernel_names")
-def _kernel_names():
-    return kernel_names
-
-
 @pytest.fixture(scope="session")
 def emulator(pytestconfig):
     if platform.system() != "Linux":
@@ -141,7 +97,8 @@ def emulator(pytestconfig):
     compiler = shutil.which("g++")
     if compiler is None:
         pytest.skip("no g++")
-    names = [*kernel_names(differences=["false"]), *kernel_names((2, 4, 7))]
+    names = [name for name in kernel_names() if not re.match(r"quantize_encode<\w+, \d+, true", name)]
+    names += kernel_names((2, 4, 7))  # Only these widths get the encoders of differences.
     return Emulator(pytestconfig.cache.mkdir("cuda"), compiler, list(dict.fromkeys(names)))
 
 
@@ -170,7 +127,7 @@ def emulate(monkeypatch):
 
 @pytest.fixture(params=["emulator", "cuda"] if find_spec("cupy") else ["emulator"])
 def device(request, emulate):
-    """gpu.py at work, emulated or not; `give` and `take` move NumPy arrays there and back."""
+    """kernels.gpu at work, emulated or not; `give` and `take` move NumPy arrays there and back."""
     if request.param != "cuda":
         yield emulate(request.getfixturevalue("emulator"))
     else:

@@ -1,7 +1,7 @@
 """What the fallback needs of CuPy beyond the allow-list of strict.py, and kernels that fail on request.
 
-The fallback may wait for the device, so it may read numbers. Each function and keyword is checked against the source of CuPy 13.6:
-`packbits` and `unpackbits` take no axis and no count, and there is no `put_along_axis`.
+The fallback may wait for the device, so it may read numbers. Each function and keyword is checked against the source of CuPy:
+`packbits` and `unpackbits` take no axis and no count.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.kernels.gpu.strict import ndarray
 
 ARGUMENTS = {
     np.clip: (3, set()), np.cumsum: (1, {"axis"}), np.flatnonzero: (1, set()), np.nonzero: (1, set()), np.partition: (2, {"axis"}),
-    np.stack: (1, {"axis"}), np.where: (3, set()), np.broadcast_arrays: (4, set()),
+    np.put_along_axis: (3, {"axis"}), np.stack: (1, {"axis"}), np.where: (3, set()), np.broadcast_arrays: (4, set()),
 }  # fmt: skip
 UFUNCS = (
     np.bitwise_xor, np.floor, np.floor_divide, np.greater_equal, np.less_equal, np.nextafter, np.not_equal,

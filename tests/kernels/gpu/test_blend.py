@@ -3,8 +3,9 @@
 import numpy as np
 import pytest
 
-from decentral.kernels import gpu, gpu_blend
+from decentral.kernels import gpu
 from decentral.state import blend
+from tests.support.operations import launchers
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
@@ -14,7 +15,7 @@ def test_in_place_on_a_range_of_columns(device, dtype, target):
     arrays = [rng.standard_normal((3, d)).astype(dtype) for d in (110, 120, 130)]
     on_device = [device.give(a) for a in arrays]
     y, w, x = (a[:, 5:105] for a in on_device)
-    gpu_blend.blend(0.3, y, -1.7, w, 0.1, x, None, (y, w, x)[target])
+    launchers.blend(0.3, y, -1.7, w, 0.1, x, None, (y, w, x)[target])
     y, w, x = (a[:, 5:105] for a in arrays)
     arrays[target][:, 5:105] = (0.3 * y - 1.7 * w) + 0.1 * x
     assert [device.take(a).tobytes() for a in on_device] == [a.tobytes() for a in arrays]

@@ -1,4 +1,4 @@
-"""The GPU's messages, to the byte: gpu.py against the NumPy code of the same functions, on a device and emulated."""
+"""The GPU's messages, to the byte: kernels.gpu against the NumPy code of the same functions, on a device and emulated."""
 
 import copy
 import itertools
@@ -16,7 +16,10 @@ from decentral.compressors.grid import grid_of, pack_tiles
 from decentral.compressors.places import places_of
 from decentral.errors import NonFiniteError, TransportError
 from decentral.kernels import gpu
+from decentral.kernels.gpu import largest as selection
+from decentral.kernels.gpu import quantizers
 from decentral.random import Key, Purpose, philox4x32, sample_batches
+from tests.support.operations import launchers
 
 WIDTHS = [1, 5, 31, 32, 33, 100, 1023, 1024, 1025, 2100]
 IDS = np.array([5, 0, 70000, 3, 2**32 - 1])
@@ -74,8 +77,8 @@ def guarded(device, shape, dtype):
 def test_draws(device, count):
     words, kept_words = guarded(device, (5, count), np.uint32)
     halves, kept_halves = guarded(device, (5, count), np.uint16)
-    gpu.words(*KEY.constants, device.give(KEY.ids), words)
-    gpu.halves(*KEY.constants, device.give(KEY.ids), halves)
+    launchers.words(*KEY.constants, device.give(KEY.ids), words)
+    launchers.halves(*KEY.constants, device.give(KEY.ids), halves)
     assert same_bits(device.take(words), KEY.words(count)) and kept_words()
     assert same_bits(device.take(halves), KEY.halves(count)) and kept_halves()
 
@@ -100,7 +103,7 @@ def test_places_that_are_drawn(device, d, k):
     """Floyd's steps at once are Floyd's steps one after the other; where k is large most draws were taken before."""
     expected = np.sort(sample_batches(KEY, np.full(5, d), k), axis=1)
     places, kept = guarded(device, (5, k), np.int64)
-    gpu.sample_places(*KEY.constants, device.give(KEY.ids), d, places)
+    launchers.sample_places(*KEY.constants, device.give(KEY.ids), d, places)
     np.testing.assert_array_equal(device.take(places), expected)
     assert kept()
 
@@ -111,7 +114,7 @@ def test_places_that_are_drawn_from_few(device):
     for d in range(1, 6):
         for k in range(1, d + 1):
             places = device.give(np.zeros((30, k), np.int64))
-            gpu.sample_places(*key.constants, device.give(key.ids), d, places)
+            launchers.sample_places(*key.constants, device.give(key.ids), d, places)
             np.testing.assert_array_equal(device.take(places), np.sort(sample_batches(key, np.full(30, d), k), axis=1))
 
 
@@ -139,11 +142,13 @@ def test_quantizer(device, dtype, bits, norm):
         grid, v = q.grid(d), rows_of(d, dtype)
         expected = q.encode(v, KEY)
         payload, kept = guarded(device, expected.shape, np.uint8)
-        bad = gpu.quantize_encode(*KEY.constants, device.give(KEY.ids), device.give(v), None, payload, *encoding(grid))
+        bad = launchers.quantize_encode(
+            *KEY.constants, device.give(KEY.ids), device.give(v), None, payload, *encoding(grid)
+        )
         np.testing.assert_array_equal(device.take(payload), expected, err_msg=str((d, q)))
         assert bad is None and kept()
         out, kept = guarded(device, v.shape, dtype)
-        assert gpu.quantize_decode(payload, out, *parameters(grid), 0.5)
+        assert launchers.quantize_decode(payload, out, *parameters(grid), 0.5)
         assert same_bits(device.take(out), q.decode(expected, d, dtype) / 2) and kept()
 
 
@@ -156,7 +161,7 @@ def test_low_bits(device, dtype, bits):
         for minus in (None, u)[: 1 + (bits == 2)]:
             there = None if minus is None else device.give(minus)
             call = *KEY.constants, device.give(KEY.ids), device.give(v), there, payload, *encoding(q.grid(d))
-            assert gpu.quantize_encode(*call) is None and kept()
+            assert launchers.quantize_encode(*call) is None and kept()
             np.testing.assert_array_equal(
                 device.take(payload), q.encode(v if minus is None else v - u, KEY), err_msg=str((d, q))
             )
@@ -169,7 +174,7 @@ def test_every_tail(device, dtype, d):
         v, grid = rows_of(d, dtype)[-rows:], q.grid(d)
         expected = q.encode(v, key)
         payload, kept = guarded(device, expected.shape, np.uint8)
-        gpu.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(grid))
+        launchers.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(grid))
         np.testing.assert_array_equal(device.take(payload), expected)
         assert kept()
 
@@ -183,7 +188,7 @@ def test_an_entry_at_the_scale_stays_at_the_top(device, dtype):
         u = (key.halves(15000).astype(dtype) + dtype(0.5)) * dtype(2.0**-16)
         assert dtype is np.float64 or (np.floor(v * dtype(grid.top / 2) + u) > grid.top / 2).any()
         payload = device.give(np.empty_like(expected))
-        gpu.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(grid))
+        launchers.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(grid))
         np.testing.assert_array_equal(device.take(payload), expected)
 
 
@@ -195,7 +200,7 @@ def test_scales_of_several_parts(device, dtype, d, block, norm):
     v[0, -1] = 2 * np.abs(v).max()  # in the last of 35 parts, which another warp reads
     expected = q.encode(v, key)
     payload = device.give(np.empty_like(expected))
-    gpu.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(q.grid(d)))
+    launchers.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(q.grid(d)))
     np.testing.assert_array_equal(device.take(payload), expected)
 
 
@@ -219,7 +224,7 @@ def test_squares_are_summed_in_the_order_of_the_cpu(device, dtype, d, block):
     scales = expected[:, :4].copy().view(np.float32)
     assert block or (3 in scales and np.nextafter(np.float32(3), np.float32(4)) in scales)
     payload = device.give(np.empty_like(expected))
-    gpu.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(q.grid(d)))
+    launchers.quantize_encode(*key.constants, device.give(key.ids), device.give(v), None, payload, *encoding(q.grid(d)))
     np.testing.assert_array_equal(device.take(payload), expected)
 
 
@@ -229,7 +234,7 @@ def test_magnitudes_are_summed_in_the_order_of_the_cpu(device, dtype, d):
     expected = ScaledSign().encode(v, KEY)
     assert len(np.unique(expected[:, :4].copy().view(np.float32))) == 2
     payload = device.give(np.empty_like(expected))
-    assert gpu.sign_encode(device.give(v), None, payload, True) is None
+    assert launchers.sign_encode(device.give(v), None, payload, True) is None
     np.testing.assert_array_equal(device.take(payload), expected)
 
 
@@ -247,12 +252,13 @@ def test_error_feedback(device, dtype, d, block, norm):
 
         payload = device.give(np.zeros_like(expected))
         assert (
-            gpu.quantize_encode(*KEY.constants, ids, device.give(x), device.give(u), payload, *encoding(grid)) is None
+            launchers.quantize_encode(*KEY.constants, ids, device.give(x), device.give(u), payload, *encoding(grid))
+            is None
         )
         assert same_bits(device.take(payload), expected)
 
         reference, out = device.give(u), device.give(np.zeros_like(u))
-        assert gpu.quantize_advance(payload, reference, out, *parameters(grid), 1.0, eta)
+        assert launchers.quantize_advance(payload, reference, out, *parameters(grid), 1.0, eta)
         assert same_bits(device.take(reference), moved) and same_bits(device.take(out), estimate)
 
 
@@ -274,7 +280,7 @@ def test_received_messages_are_mixed_in_one_pass(device, dtype, d, block, weight
                 expected[i] += weights[a] * term if weighted else term
         (out, kept), u = guarded(device, expected.shape, dtype), device.give(start)
         sums = device.give(ptr), device.give(head), device.give(weights) if weighted else None
-        assert gpu.quantize_mix(
+        assert launchers.quantize_mix(
             device.give(payload), u if reference else None, *sums, out, *parameters(grid), gain, eta
         )
         assert kept() and same_bits(device.take(out), expected) and same_bits(device.take(u), moved)
@@ -290,11 +296,11 @@ def test_as_many_rows_are_mixed_as_fit(device, dtype, rows):
     c, out = q.decode(payload, d, dtype), device.give(np.zeros((rows, d), dtype))
     sums = device.give(np.arange(rows + 1)), device.give(np.arange(rows) - 1 + rows * (np.arange(rows) == 0)), None
     call = device.give(payload), None, *sums, out, *parameters(q.grid(d)), 1.0, 1.0
-    if rows > gpu.most_mixed(dtype):
+    if rows > quantizers.most_mixed(dtype):
         with pytest.raises(ValueError, match="rows"):
-            gpu.quantize_mix(*call)
+            launchers.quantize_mix(*call)
     else:
-        assert gpu.quantize_mix(*call) and same_bits(device.take(out), c - np.roll(c, 1, axis=0))
+        assert launchers.quantize_mix(*call) and same_bits(device.take(out), c - np.roll(c, 1, axis=0))
 
 
 @pytest.mark.parametrize("block", [0, 32])
@@ -310,10 +316,10 @@ def test_rows_without_a_scale_are_refused(device, dtype, d, norm, block):
         q.encode(v, KEY)
     payload = device.give(np.zeros((5, q.nbytes(d, dtype)), np.uint8))
     call = *KEY.constants, device.give(KEY.ids), device.give(v), None, payload, *encoding(q.grid(d))
-    refused = gpu.quantize_encode(*call)
+    refused = launchers.quantize_encode(*call)
     assert refused == list(error.value.rows) == ([0, 2, 3, 4] if norm == "2" else [0, 2, 3])
     bad = device.give(np.zeros(5, np.int32))
-    assert gpu.quantize_encode(*call, bad=bad) is None
+    assert launchers.quantize_encode(*call, bad=bad) is None
     assert np.flatnonzero(device.take(bad)).tolist() == refused
 
 
@@ -324,13 +330,15 @@ def test_a_damaged_scale_is_seen(device, dtype, scale):
     payload[3, 4 * 65 :][:4] = np.frombuffer(np.float32(scale).tobytes(), np.uint8)
     payload, out = device.give(payload), device.give(np.zeros((5, 2100), dtype))
     grid, bad = parameters(q.grid(2100)), device.give(np.zeros(5, np.int32))
-    assert gpu.quantize_decode(payload, out, *grid, 1.0) is False
-    assert gpu.quantize_decode(payload, out, *grid, 1.0, bad=bad) is None
+    assert launchers.quantize_decode(payload, out, *grid, 1.0) is False
+    assert launchers.quantize_decode(payload, out, *grid, 1.0, bad=bad) is None
     assert device.take(bad).tolist() == [0, 0, 0, 1, 0]
-    assert gpu.quantize_advance(payload, out, None, *grid, 1.0, 1.0) is False
+    assert launchers.quantize_advance(payload, out, None, *grid, 1.0, 1.0) is False
     sums = device.give(np.zeros(6, np.int64)), device.give(np.zeros(0, np.int64)), None
     for u in (out, None):
-        assert gpu.quantize_mix(payload, u, *sums, device.give(np.zeros((5, 2100), dtype)), *grid, 1.0, 1.0) is False
+        assert (
+            launchers.quantize_mix(payload, u, *sums, device.give(np.zeros((5, 2100), dtype)), *grid, 1.0, 1.0) is False
+        )
 
 
 def test_any_bytes_decode_as_on_the_cpu(device, dtype):
@@ -341,7 +349,7 @@ def test_any_bytes_decode_as_on_the_cpu(device, dtype):
         payload = np.random.default_rng(d).integers(0, 256, (5, grid.nbytes), dtype=np.uint8)
         payload[:, :4] = np.frombuffer(np.float32(1.5).tobytes(), np.uint8)
         out = device.give(np.zeros((5, d), dtype))
-        assert gpu.quantize_decode(device.give(payload), out, *parameters(grid), 1.0)
+        assert launchers.quantize_decode(device.give(payload), out, *parameters(grid), 1.0)
         assert same_bits(device.take(out), q.decode(payload, d, dtype))
 
 
@@ -357,10 +365,12 @@ def test_absolute_quantizer(device, dtype, bits):
             expected = c.encode(v, KEY)
             payload, kept = guarded(device, expected.shape, np.uint8)
             grid = c.top, bits, step, rounding == "dithered"
-            assert gpu.absolute_encode(*KEY.constants, device.give(KEY.ids), device.give(v), payload, *grid) is None
+            assert (
+                launchers.absolute_encode(*KEY.constants, device.give(KEY.ids), device.give(v), payload, *grid) is None
+            )
             np.testing.assert_array_equal(device.take(payload), expected, err_msg=str((d, c)))
             out, kept_out = guarded(device, v.shape, dtype)
-            assert gpu.absolute_decode(payload, out, *grid[:3])
+            assert launchers.absolute_decode(payload, out, *grid[:3])
             assert same_bits(device.take(out), c.decode(expected, d, dtype))
             assert kept() and kept_out()
 
@@ -370,12 +380,15 @@ def test_absolute_refuses_what_the_cpu_refuses(device, dtype, d):
     c, v = Absolute(5), np.ones((5, d), dtype)
     v[1, d - 1], v[3, 0] = np.nan, -np.inf
     payload, grid = device.give(np.zeros((5, c.nbytes(d, dtype)), np.uint8)), (c.top, 5, 1.0)
-    assert gpu.absolute_encode(*KEY.constants, device.give(KEY.ids), device.give(v), payload, *grid, False) == [1, 3]
+    assert launchers.absolute_encode(*KEY.constants, device.give(KEY.ids), device.give(v), payload, *grid, False) == [
+        1,
+        3,
+    ]
     damaged = c.encode(np.ones((5, d), dtype), KEY)
     damaged[2, -5:] = 0xFF  # five codes of 31, the last level is 30
     out, bad = device.give(np.zeros((5, d), dtype)), device.give(np.zeros(5, np.int32))
-    assert gpu.absolute_decode(device.give(damaged), out, *grid) is False
-    assert gpu.absolute_decode(device.give(damaged), out, *grid, bad=bad) is None
+    assert launchers.absolute_decode(device.give(damaged), out, *grid) is False
+    assert launchers.absolute_decode(device.give(damaged), out, *grid, bad=bad) is None
     assert device.take(bad).tolist() == [0, 0, 1, 0, 0]
 
 
@@ -389,21 +402,21 @@ def test_eden(device, dtype, bits, d):
     seeds = device.give(KEY.words(1)[:, 0])
     expected = Eden(bits).encode_difference(v, u, KEY)
     payload, kept = guarded(device, expected.shape, np.uint8)
-    assert gpu.eden_encode(seeds, device.give(v), device.give(u), payload, bits) is None
+    assert launchers.eden_encode(seeds, device.give(v), device.give(u), payload, bits) is None
     np.testing.assert_array_equal(device.take(payload), expected)
     out, kept_out = guarded(device, v.shape, dtype)
-    assert gpu.eden_decode(payload, None, out, bits, 0.0)
+    assert launchers.eden_decode(payload, None, out, bits, 0.0)
     assert same_bits(device.take(out), Eden(bits).decode(expected, d, dtype))
     moved = device.give(u)
-    assert gpu.eden_decode(payload, moved, out, bits, 0.3)
+    assert launchers.eden_decode(payload, moved, out, bits, 0.3)
     assert same_bits(device.take(out), Eden(bits).advance(expected, u, 0.3))
     assert same_bits(device.take(moved), u)
     assert kept() and kept_out()
     payload[2, 7] = 255  # a negative scale
-    assert not gpu.eden_decode(payload, None, out, bits, 0.0)
+    assert not launchers.eden_decode(payload, None, out, bits, 0.0)
     v[1, -1] = np.nan
     v[3, 0] = 2.0**127
-    assert gpu.eden_encode(seeds, device.give(v), None, payload, bits) == [1, 3]
+    assert launchers.eden_encode(seeds, device.give(v), None, payload, bits) == [1, 3]
 
 
 # --- signs ---------------------------------------------------------------------------------------------------------------
@@ -415,17 +428,17 @@ def test_signs(device, dtype, compressor, d):
     v = rows_of(d, dtype)
     expected = compressor.encode(v, KEY)
     payload, kept = guarded(device, expected.shape, np.uint8)
-    assert gpu.sign_encode(device.give(v), None, payload, isinstance(compressor, ScaledSign)) is None
+    assert launchers.sign_encode(device.give(v), None, payload, isinstance(compressor, ScaledSign)) is None
     np.testing.assert_array_equal(device.take(payload), expected)
     out, kept_out = guarded(device, v.shape, dtype)
-    assert gpu.sign_decode(payload, out)
+    assert launchers.sign_decode(payload, out)
     assert same_bits(device.take(out), compressor.decode(expected, d, dtype))
     assert kept() and kept_out()
     u = rows_of(d, dtype, 1) / 2
-    assert gpu.sign_encode(device.give(v), device.give(u), payload, isinstance(compressor, ScaledSign)) is None
+    assert launchers.sign_encode(device.give(v), device.give(u), payload, isinstance(compressor, ScaledSign)) is None
     np.testing.assert_array_equal(device.take(payload), compressor.encode(v - u, KEY))
     v[1, d - 1], v[3, 0] = np.nan, np.inf
-    assert gpu.sign_encode(device.give(v), None, payload, isinstance(compressor, ScaledSign)) == [1, 3]
+    assert launchers.sign_encode(device.give(v), None, payload, isinstance(compressor, ScaledSign)) == [1, 3]
 
 
 # --- top-k ---------------------------------------------------------------------------------------------------------------
@@ -439,14 +452,14 @@ def largest(v, k):
 @pytest.fixture
 def states(monkeypatch):
     """What became of each search of a row."""
-    seen, launch = [], gpu._launch
+    seen, launch = [], gpu.launch
 
     def watch(name, blocks, *args, **options):
         launch(name, blocks, *args, **options)
         if name == "top_k_scan" and args[-1] == 1:
             seen.extend(gpu.cupy().asnumpy(args[0])[:, 2].tolist())
 
-    monkeypatch.setattr(gpu, "_launch", watch)
+    monkeypatch.setattr(gpu, "launch", watch)
     return seen
 
 
@@ -459,17 +472,17 @@ def check_top_k(device, v, k):
     code, at = places_of(d, k), largest(v, k)
     expected = fill(at, np.take_along_axis(v, at, axis=1), d)
     payload, kept = guarded(device, (len(v), size + code.nbytes), np.uint8)
-    assert gpu.top_k(device.give(v), None, payload, size, k, code.low, None) is None
+    assert launchers.top_k(device.give(v), None, payload, size, k, code.low, None) is None
     found = device.take(payload).copy()
     np.testing.assert_array_equal(found[:, size:], code.pack(at))
     values = np.ascontiguousarray(found[:, :size]).view(v.dtype)
     assert same_bits(values, np.take_along_axis(v, at, axis=1)) and kept()
 
     places, kept = guarded(device, (len(v), k), np.int64)
-    assert gpu.unpack_places(device.give(found[:, size:].copy()), d, code.low, places)
+    assert launchers.unpack_places(device.give(found[:, size:].copy()), d, code.low, places)
     np.testing.assert_array_equal(device.take(places), at)
     out = device.give(np.full(v.shape, np.nan, v.dtype))
-    gpu.scatter(places, device.give(values), out, None)
+    launchers.scatter(places, device.give(values), out, None)
     assert same_bits(device.take(out), expected) and kept()
 
 
@@ -482,7 +495,7 @@ def check_top_k_of_a_difference(device, v, k):
         device.give(np.zeros((len(v), code.nbytes), np.uint8)),
         device.give(np.zeros((len(v), k), v.dtype)),
     )
-    assert gpu.top_k(device.give(v), device.give(u), payload, 0, k, code.low, values) is None
+    assert launchers.top_k(device.give(v), device.give(u), payload, 0, k, code.low, values) is None
     np.testing.assert_array_equal(device.take(payload), code.pack(at))
     assert same_bits(device.take(values), np.take_along_axis(v - u, at, axis=1))
 
@@ -552,7 +565,7 @@ def test_top_k_of_rows_in_different_states(device, dtype, states):
     v[1, 77], v[4, -1] = np.nan, np.inf
     code, values = places_of(LONG, 5), device.give(np.zeros((len(v), 5), dtype))
     payload = device.give(np.zeros((len(v), 3 + code.nbytes), np.uint8))
-    assert gpu.top_k(device.give(v), None, payload, 3, 5, code.low, values) == [1, 4]
+    assert launchers.top_k(device.give(v), None, payload, 3, 5, code.low, values) == [1, 4]
     np.testing.assert_array_equal(device.take(payload)[2, 3:], code.pack(largest(v[[2]], 5))[0])
 
 
@@ -587,7 +600,7 @@ def with_search(device, v, u, k, search):
     """Values and code of top-k as bytes, and the bad rows, which have none."""
     code, values = places_of(v.shape[1], k), device.give(np.zeros((len(v), k), v.dtype))
     payload = device.give(np.zeros((len(v), code.nbytes), np.uint8))
-    bad = gpu.top_k(device.give(v), u, payload, 0, k, code.low, values, search)
+    bad = launchers.top_k(device.give(v), u, payload, 0, k, code.low, values, search)
     return np.concatenate((device.take(values).view(np.uint8), device.take(payload)), axis=1), bad or []
 
 
@@ -603,7 +616,7 @@ def threshold(v, k):
 @pytest.fixture
 def guesses(monkeypatch):
     """Of each call the rows whose threshold was guessed, and the searches with which the filter began."""
-    seen, launch = [], gpu._launch
+    seen, launch = [], gpu.launch
 
     def watch(name, blocks, *args, **options):
         launch(name, blocks, *args, **options)
@@ -611,14 +624,14 @@ def guesses(monkeypatch):
             search = gpu.cupy().asnumpy(args[2])
             seen.append((np.flatnonzero(search[:, -1] == PAUSE).tolist(), search.copy()))
 
-    monkeypatch.setattr(gpu, "_launch", watch)
+    monkeypatch.setattr(gpu, "launch", watch)
     return seen
 
 
 @pytest.mark.parametrize("dtype", [np.float64])  # the search does not depend on the type
 def test_thresholds_of_the_last_call_change_no_byte(device, dtype, states, guesses):
     d, k = 9000, 300
-    search = device.give(np.zeros((10, gpu.SEARCH), np.int64))
+    search = device.give(np.zeros((10, selection.SEARCH), np.int64))
     for v in rows_that_change(dtype, d, calls=8):
         bytes_, bad = with_search(device, v, None, k, search)
         assert bad == np.flatnonzero(~np.isfinite(v).all(axis=1)).tolist()
@@ -641,7 +654,7 @@ def test_a_guess_follows_the_last_thresholds(device, dtype, guesses):
     """Part of what they lead to; where it fails, the row is sampled for a while."""
     d, k = 9000, 300
     rng = np.random.default_rng(0)
-    v, search = rng.standard_normal((1, d)).astype(dtype), device.give(np.zeros((1, gpu.SEARCH), np.int64))
+    v, search = rng.standard_normal((1, d)).astype(dtype), device.give(np.zeros((1, selection.SEARCH), np.int64))
     factors = [1, 0.95, 0.9, 0.91, *[1e-3] * 7]
     t = [threshold(dtype(f) * v, k).view(dtype)[0] for f in factors]
     for i, f in enumerate(factors):
@@ -659,7 +672,7 @@ def test_a_guess_follows_the_last_thresholds(device, dtype, guesses):
 
 def test_a_guess_moves_nearer_where_much_passes(device, dtype, guesses):
     """And away where little does: with 400 entries between 0.875 and 0.9375 of the threshold, in turns."""
-    v, search = np.full((1, 9000), 0.01, dtype), device.give(np.zeros((1, gpu.SEARCH), np.int64))
+    v, search = np.full((1, 9000), 0.01, dtype), device.give(np.zeros((1, selection.SEARCH), np.int64))
     v[0, :300], v[0, 300:700] = 1 + np.arange(300) / 300, 0.9
     v = np.random.default_rng(0).permuted(v, axis=1)
     for _ in range(7):
@@ -673,7 +686,7 @@ def test_a_search_of_other_rows_changes_no_byte(device, dtype):
     """Of another k, of a difference, of short rows, and numbers that no call leaves."""
     d, rng = 9000, np.random.default_rng(0)
     v, u = rng.standard_normal((2, d)).astype(dtype), rng.standard_normal((2, d)).astype(dtype)
-    search = device.give(np.zeros((2, gpu.SEARCH), np.int64))
+    search = device.give(np.zeros((2, selection.SEARCH), np.int64))
     for _ in range(3):
         short = np.ascontiguousarray(v[:, :8192])
         assert (with_search(device, short, None, 60, search)[0] == by_numpy(short, 60)).all()
@@ -681,7 +694,7 @@ def test_a_search_of_other_rows_changes_no_byte(device, dtype):
         found, _ = with_search(device, v, None if minus is None else device.give(minus), k, search)
         assert (found == by_numpy(v if minus is None else v - minus, k)).all()
     for trial in range(6):
-        search = rng.integers(-(2**63), 2**63, (2, gpu.SEARCH)) >> rng.integers(0, 63, (2, gpu.SEARCH))
+        search = rng.integers(-(2**63), 2**63, (2, selection.SEARCH)) >> rng.integers(0, 63, (2, selection.SEARCH))
         search[:, FIT:] = trial - 2, trial % 2 * 64
         for _ in range(2):
             assert (with_search(device, v, None, 300, search := device.give(search))[0] == by_numpy(v, 300)).all()
@@ -703,10 +716,10 @@ def test_places(device, d, k):
     at[0], at[1, -1] = np.arange(d - k, d), d - 1
     expected, low = code.pack(at), code.low
     stream, kept = guarded(device, expected.shape, np.uint8)
-    gpu.pack_places(device.give(at), d, low, stream)
+    launchers.pack_places(device.give(at), d, low, stream)
     np.testing.assert_array_equal(device.take(stream), expected)
     places, kept_places = guarded(device, at.shape, np.int64)
-    assert gpu.unpack_places(stream, d, low, places)
+    assert launchers.unpack_places(stream, d, low, places)
     np.testing.assert_array_equal(device.take(places), at)
     assert kept() and kept_places()
 
@@ -722,7 +735,7 @@ def test_bytes_that_are_no_places_are_seen(device, d, k):
         row[:] = rng.integers(0, 256, code.nbytes)
     bad = device.give(np.zeros(40, np.int32))
     places = device.give(np.zeros((40, k), np.int64))
-    assert gpu.unpack_places(device.give(rows), d, code.low, places, bad=bad) is None
+    assert launchers.unpack_places(device.give(rows), d, code.low, places, bad=bad) is None
     for i, marked in enumerate(device.take(bad)):
         try:
             expected = code.unpack(rows[[i]])[0]
@@ -738,7 +751,7 @@ def test_scatter_adds(device, dtype):
     values, expected = rows_of(14, dtype), u.copy()
     np.put_along_axis(expected, at, np.take_along_axis(u, at, axis=1) + dtype(0.3) * values, axis=1)
     out = device.give(u)
-    gpu.scatter(device.give(at), device.give(values), out, 0.3)
+    launchers.scatter(device.give(at), device.give(values), out, 0.3)
     assert same_bits(device.take(out), expected)
 
 
@@ -756,14 +769,14 @@ def test_sums_in_arc_order(device, dtype, d):
             differences[i] += w[a] * (x[i] - x[head[a]])
             plain[i] += x[i] - x[head[a]]
     out = device.give(np.full((4, d), np.nan, dtype))
-    gpu.total(device.give(z), device.give(ptr), out)
+    launchers.total(device.give(z), device.give(ptr), out)
     assert same_bits(device.take(out), sums)
     graph = device.give(x), device.give(ptr), device.give(head)
-    gpu.disagreement(*graph, device.give(w), out)
+    launchers.disagreement(*graph, device.give(w), out)
     assert same_bits(device.take(out), differences)
-    gpu.disagreement(*graph, None, out)
+    launchers.disagreement(*graph, None, out)
     assert same_bits(device.take(out), plain)
-    assert gpu.all_finite(out)
+    assert np.isfinite(device.take(out)).all()
 
 
 # --- what only the emulator can be asked ---------------------------------------------------------------------------------
@@ -786,7 +799,7 @@ def test_places_beyond_2_to_the_31(emulator, emulate, monkeypatch):
     v[0, start:] = tail
     grid = grid_of(14, bits, False, True, d, 512)
     payload, key = huge(grid.nbytes, np.uint8).reshape(1, -1), Key(7, Purpose.TEST, 11, np.array([13]))
-    assert gpu.quantize_encode(*key.constants, key.ids, v, None, payload, *encoding(grid)) is None
+    assert launchers.quantize_encode(*key.constants, key.ids, v, None, payload, *encoding(grid)) is None
 
     index = np.arange(start // 8, start // 8 + 160, dtype=np.uint64)
     words = np.stack(philox4x32(index, np.uint64(13), np.uint64(11), np.uint64(Purpose.TEST << 24), 7, 0), axis=-1)
@@ -803,28 +816,30 @@ def test_places_beyond_2_to_the_31(emulator, emulate, monkeypatch):
     assert not payload[0, : 4 * (grid.scales - 3)][-4096:].any() and not payload[0, at - 4096 : at].any()
 
     out = huge(d, np.float32).reshape(1, d)
-    assert gpu.quantize_decode(payload, out, *parameters(grid), 1.0)
+    assert launchers.quantize_decode(payload, out, *parameters(grid), 1.0)
     q = (codes[0].astype(np.float32) - 7) * (s / np.float32(7))
     assert same_bits(out[0, start:], q)
     both, replicas, sums = huge(2 * grid.nbytes, np.uint8).reshape(2, -1), *huge(4 * d, np.float32).reshape(2, 2, d)
     for part in (slice(4 * (grid.scales - 3), 4 * grid.scales), slice(at, None)):
         both[1, part] = payload[0, part]
     monkeypatch.setattr(emulator, "first_block", start // 1024)
-    assert gpu.quantize_mix(both, replicas, np.arange(3), np.array([1, 0]), None, sums, *parameters(grid), 1.0, 0.5)
+    assert launchers.quantize_mix(
+        both, replicas, np.arange(3), np.array([1, 0]), None, sums, *parameters(grid), 1.0, 0.5
+    )
     assert same_bits(sums[:, start:], np.stack([0 - q, q + 0])) and same_bits(replicas[1, start:], q / 2)
     assert not replicas[0, start:].any()
     fixed, real = huge(-(-d * bits // 8), np.uint8).reshape(1, -1), np.float32
     monkeypatch.setattr(emulator, "first_block", start * bits // 32 // 256)
-    assert gpu.absolute_encode(*key.constants, key.ids, v, fixed, 14, bits, 0.25, True) is None
+    assert launchers.absolute_encode(*key.constants, key.ids, v, fixed, 14, bits, 0.25, True) is None
     codes = np.clip(np.floor(tail / real(0.25) + u) + 7, 0, 14).astype(np.uint32)[None]
     packed = np.concatenate((pack_tiles(codes[:, :1024], bits), pack(codes[:, 1024:], bits)), 1)[0]
     np.testing.assert_array_equal(fixed[0, start // 2 :], packed)
     monkeypatch.setattr(emulator, "first_block", start // 256)
-    assert gpu.absolute_decode(fixed, out, 14, bits, 0.25)
+    assert launchers.absolute_decode(fixed, out, 14, bits, 0.25)
     assert same_bits(out[0, start:], (codes[0].astype(real) - 7) * real(0.25))
     monkeypatch.setattr(emulator, "first_block", blocks - 1)
     signs = huge(4 + -(-d // 8), np.uint8).reshape(1, -1)
-    gpu.sign_encode(v, None, signs, False)
+    launchers.sign_encode(v, None, signs, False)
     np.testing.assert_array_equal(signs[0, 4 + start // 8 :], np.packbits(tail >= 0, bitorder="little"))
     assert not signs[0, 4 + start // 8 - 1024 : 4 + start // 8].any()
 
@@ -837,12 +852,14 @@ def test_top_k_beyond_2_to_the_32(emulator, emulate, monkeypatch, states, case):
     """
     emulate(emulator)
     d, k, start = 3 * 2**31 + 1029, 300, 3 * 2**31
-    plan, launch = gpu._sample_plan, gpu._launch
+    plan, launch = selection._sample_plan, gpu.launch
     monkeypatch.setattr(
         emulator, "empty", lambda shape, dtype: huge(math.prod(np.atleast_1d(shape)), dtype).reshape(shape)
     )
     monkeypatch.setattr(
-        gpu, "_sample_plan", lambda d, k: (plan(d, k)[0], gpu.TILE if case in ("slots", "reread") else plan(d, k)[1])
+        selection,
+        "_sample_plan",
+        lambda d, k: (plan(d, k)[0], gpu.TILE if case in ("slots", "reread") else plan(d, k)[1]),
     )
 
     def two_blocks(name, blocks, *args, **options):
@@ -852,31 +869,31 @@ def test_top_k_beyond_2_to_the_32(emulator, emulate, monkeypatch, states, case):
             monkeypatch.setattr(emulator, "first_block", block)
             launch(name, block + 1, *args, **options)
 
-    monkeypatch.setattr(gpu, "_launch", two_blocks)
+    monkeypatch.setattr(gpu, "launch", two_blocks)
     rng, v, u = np.random.default_rng(0), huge(d, np.float32).reshape(1, d), huge(d, np.float32).reshape(1, d)
     v[0, start:], u[0, start:] = rng.standard_normal((2, 1029))
     v[0, 5], u[0, 5] = 9, 1
     minus, seen = u if case == "difference" else None, np.append(5, np.arange(start, d))
     expected = v[:, seen] if minus is None else v[:, seen] - u[:, seen]
-    at, search = largest(expected, k), np.zeros((1, gpu.SEARCH), np.int64)
+    at, search = largest(expected, k), np.zeros((1, selection.SEARCH), np.int64)
     if case == "reread":
         search[0, [0, LAST]] = np.float32(1e9).view(np.int32)
     code, values = places_of(d, k), np.zeros((1, k), np.float32)
     payload = np.zeros((1, code.nbytes), np.uint8)
-    assert gpu.top_k(v, minus, payload, 0, k, code.low, values, search) is None
+    assert launchers.top_k(v, minus, payload, 0, k, code.low, values, search) is None
     assert same_bits(values, np.take_along_axis(expected, at, axis=1)) and same_bits(payload, code.pack(seen[at]))
     assert states == [REREAD if case == "reread" else SEARCHING]
 
     places, bitmap = np.zeros((1, k), np.int64), huge(-(-d // 8), np.uint8).reshape(1, -1)
-    assert gpu.unpack_places(payload, d, code.low, places)
+    assert launchers.unpack_places(payload, d, code.low, places)
     np.testing.assert_array_equal(places, seen[at])
-    gpu.pack_places(places, d, -1, bitmap)
+    launchers.pack_places(places, d, -1, bitmap)
     bits = np.zeros(1032, np.uint8)
     bits[at[0, 1:] - 1] = 1
     assert bitmap[0, 0] == 1 << 5 and not bitmap[0, 1:4096].any()
     np.testing.assert_array_equal(bitmap[0, start // 8 :], np.packbits(bits, bitorder="little"))
     places[:] = 0
-    assert gpu.unpack_places(bitmap, d, -1, places)
+    assert launchers.unpack_places(bitmap, d, -1, places)
     np.testing.assert_array_equal(places, seen[at])
 
 
@@ -887,9 +904,9 @@ def test_rand_k_beyond_2_to_the_31(emulator, emulate, monkeypatch):
     monkeypatch.setattr(
         emulator, "zeros", lambda shape, dtype: huge(math.prod(np.atleast_1d(shape)), dtype).reshape(shape)
     )
-    monkeypatch.setattr(gpu, "_unpack_places", lambda bits, *rest: bitmaps.append(bits[0]))
+    monkeypatch.setattr("decentral.kernels.gpu.places._unpack_places", lambda bits, *rest: bitmaps.append(bits[0]))
     key = Key(7, Purpose.TEST, 11, np.array([13]))
-    gpu.sample_places(*key.constants, key.ids, d, np.zeros((1, k), np.int64))
+    launchers.sample_places(*key.constants, key.ids, d, np.zeros((1, k), np.int64))
     (used,) = np.nonzero(bitmaps[0])
     row, bit = np.nonzero(np.unpackbits(bitmaps[0][used, None], axis=1, bitorder="little"))
     np.testing.assert_array_equal(8 * used[row] + bit, np.sort(sample_batches(key, np.array([d]), k)[0]))
@@ -909,13 +926,13 @@ def test_the_order_of_threads_does_not_matter(emulator, emulate, dtype):
         code = places_of(LONG, 9000)
         sparse, places = np.zeros((len(v), code.nbytes), np.uint8), np.zeros((len(v), 9000), np.int64)
         values = np.zeros((len(v), 9000), dtype)
-        gpu.quantize_encode(*key.constants, key.ids, v, None, payload, *encoding(q.grid(LONG)))
-        gpu.sign_encode(v, None, signs, True)
-        gpu.top_k(v, None, sparse, 0, 9000, code.low, values)
-        gpu.unpack_places(sparse, LONG, code.low, places)
+        launchers.quantize_encode(*key.constants, key.ids, v, None, payload, *encoding(q.grid(LONG)))
+        launchers.sign_encode(v, None, signs, True)
+        launchers.top_k(v, None, sparse, 0, 9000, code.low, values)
+        launchers.unpack_places(sparse, LONG, code.low, places)
         drawn, fixed = np.zeros((len(v), 9000), np.int64), np.zeros((len(v), 3 * LONG // 8), np.uint8)
-        gpu.sample_places(*key.constants, key.ids, LONG, drawn)
-        gpu.absolute_encode(*key.constants, key.ids, v, fixed, 6, 3, 0.3, True)
+        launchers.sample_places(*key.constants, key.ids, LONG, drawn)
+        launchers.absolute_encode(*key.constants, key.ids, v, fixed, 6, 3, 0.3, True)
         found.append([a.tobytes() for a in (payload, signs, sparse, values, places, drawn, fixed)])
     assert found[0] == found[1]
 
@@ -925,11 +942,13 @@ def test_the_largest_entry_is_found_with_and_without_the_reduction_of_sm_80(emul
     emulate(emulator)
     archs = {
         emulator.archs[f"quantize_encode<float, 4, false, {number}>"]: norm
-        for norm, number in (("inf", gpu.LARGEST), ("2", gpu.TWO_NORM))
+        for norm, number in (("inf", quantizers.LARGEST), ("2", quantizers.TWO_NORM))
     }
     q, v = Quantize(4, archs[arch]), rows_of(1000, np.float32)
     expected, before = q.encode(v, KEY), emulator.reductions.value
-    gpu.quantize_encode(*KEY.constants, KEY.ids, v, None, payload := np.zeros_like(expected), *encoding(q.grid(1000)))
+    launchers.quantize_encode(
+        *KEY.constants, KEY.ids, v, None, payload := np.zeros_like(expected), *encoding(q.grid(1000))
+    )
     assert same_bits(payload, expected) and (emulator.reductions.value > before) == (arch == 800)
 
 
@@ -953,7 +972,6 @@ def test_a_call_of_the_compiled_functions_is_a_call_of_these(emulator, emulate):
     calls = [
         (dense, "words", *key, np.zeros((5, 99), np.uint32)),
         (dense, "halves", *key, np.zeros((5, 99), np.uint16)),
-        (dense, "all_finite", v),
         (dense, "quantize_encode", *key, v, None, np.zeros_like(payload), *encoding(grid)),
         (dense, "quantize_encode", *key, v, u, np.zeros_like(payload), *encoding(grid)),
         (dense, "quantize_decode", payload, out, *parameters(grid), 0.5),
@@ -974,7 +992,7 @@ def test_a_call_of_the_compiled_functions_is_a_call_of_these(emulator, emulate):
     ]
     for module, name, *arguments in calls:
         one, other = copy.deepcopy(arguments), copy.deepcopy(arguments)
-        assert getattr(module, name)(*one) == getattr(gpu, name)(*other), name
+        assert getattr(module, name)(*one) == getattr(launchers, name)(*other), name
         for a, b in zip(one, other, strict=True):
             assert not isinstance(a, np.ndarray) or same_bits(a, b), name
 
@@ -992,16 +1010,18 @@ def test_a_wrong_call_is_refused(emulator, emulate, wrong):
     )
     grid, key = encoding(q.grid(100)), (*KEY.constants, KEY.ids)
     calls = {
-        "rows": lambda: gpu.quantize_encode(*key, v[:4], None, payload, *grid),
-        "type": lambda: gpu.quantize_encode(*key, v, u.astype(np.float64), payload, *grid),
-        "strides": lambda: gpu.quantize_encode(*key, np.zeros((5, 200), np.float32)[:, ::2], None, payload, *grid),
-        "payload": lambda: gpu.quantize_encode(*key, v, None, payload[:, :-1].copy(), *grid),
-        "block": lambda: gpu.quantize_decode(payload, v, 14, 4, 33, 1.0),
-        "top": lambda: gpu.quantize_decode(payload, v, 16, 4, 100, 1.0),
-        "out": lambda: gpu.sign_decode(payload, v),
-        "codes": lambda: gpu.absolute_decode(payload, v, 14, 4, 1.0),
-        "k": lambda: gpu.sample_places(*key, 2, np.zeros((5, 3), np.int64)),
-        "weights": lambda: gpu.disagreement(v, np.arange(6), np.arange(5), np.ones(4, np.float32), u),
+        "rows": lambda: launchers.quantize_encode(*key, v[:4], None, payload, *grid),
+        "type": lambda: launchers.quantize_encode(*key, v, u.astype(np.float64), payload, *grid),
+        "strides": lambda: launchers.quantize_encode(
+            *key, np.zeros((5, 200), np.float32)[:, ::2], None, payload, *grid
+        ),
+        "payload": lambda: launchers.quantize_encode(*key, v, None, payload[:, :-1].copy(), *grid),
+        "block": lambda: launchers.quantize_decode(payload, v, 14, 4, 33, 1.0),
+        "top": lambda: launchers.quantize_decode(payload, v, 16, 4, 100, 1.0),
+        "out": lambda: launchers.sign_decode(payload, v),
+        "codes": lambda: launchers.absolute_decode(payload, v, 14, 4, 1.0),
+        "k": lambda: launchers.sample_places(*key, 2, np.zeros((5, 3), np.int64)),
+        "weights": lambda: launchers.disagreement(v, np.arange(6), np.arange(5), np.ones(4, np.float32), u),
     }
     with pytest.raises(ValueError):
         calls[wrong]()

@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 
 from decentral.kernels import cuda_source, gpu
+from decentral.kernels.gpu import quantizers
+from tests.support.operations import kernel_names
 
 OPTIONS = (*gpu.OPTIONS, "-ftz=true")
 """With what `_compile_with_cache_cuda` in cupy/cuda/compiler.py appends. CuPy adds a standard only where none is given."""
@@ -88,15 +90,22 @@ def figures(log):
     return [(name, int(registers), int(stack)) for name, stack, registers in re.findall(entry, log, re.DOTALL)]
 
 
+def without_plain_encoders(names):
+    """The encoders of differences hold more."""
+    return [name for name in names if not re.match(r"quantize_encode<\w+, \d+, false", name)]
+
+
 def part_of(every, real, first):
     """Every other template of a type, and all of primal-dual, pairs and eden; of the encoders, the one that holds most."""
-    templates = [n for n in every if real in n and ("quantize_encode" not in n or n.endswith(f" {gpu.TWO_NORM}>"))]
+    templates = [
+        n for n in every if real in n and ("quantize_encode" not in n or n.endswith(f" {quantizers.TWO_NORM}>"))
+    ]
     return [n for i, n in enumerate(templates) if i % 2 == first or n.startswith(("primal_dual", "pairs", "eden"))]
 
 
 @pytest.mark.parametrize("arch", ARCHS or ["70", "80", "90"])
-def test_kernels_compile_and_use_no_local_memory(compiled, kernel_names, arch, pytestconfig):
-    names = list(kernel_names((4,), ["true"]))
+def test_kernels_compile_and_use_no_local_memory(compiled, arch, pytestconfig):
+    names = without_plain_encoders(kernel_names((4,)))
     if ARCHS:
         names = list(kernel_names())
     elif arch == "80":  # the widths at which the assembler is closest to a spill
@@ -122,8 +131,10 @@ def test_kernels_compile_and_use_no_local_memory(compiled, kernel_names, arch, p
     assert [name for name, _, stack in found if stack] == []
 
 
-def test_no_kernel_flushes_subnormals(compiled, kernel_names):
-    _, ptx = compiled(cuda_source.program(kernel_names((4,), ["true"])), *OPTIONS, "-arch=compute_75", "-G")
+def test_no_kernel_flushes_subnormals(compiled):
+    _, ptx = compiled(
+        cuda_source.program(without_plain_encoders(kernel_names((4,)))), *OPTIONS, "-arch=compute_75", "-G"
+    )
     assert "add.rn.f32" in ptx and not re.findall(r"\S+\.ftz\S*", ptx)
 
 

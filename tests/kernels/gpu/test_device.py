@@ -261,14 +261,14 @@ def test_damaged_bytes_are_raised_with_the_next_rows(cuda, c):
 
 def test_a_stream_of_top_k_begins_where_it_ended(cuda, monkeypatch):
     """Variables of equal shape are told apart by the purpose of their key, and the cache is bounded."""
-    guessed, launch, rng = [], gpu._launch, np.random.default_rng(0)
+    guessed, launch, rng = [], gpu.launch, np.random.default_rng(0)
 
     def watch(name, blocks, *args, **options):
         launch(name, blocks, *args, **options)
         if name.startswith("top_k_sample"):
             guessed.append((args[2].host[:, -1] == 64).all())
 
-    monkeypatch.setattr(gpu, "_launch", watch)
+    monkeypatch.setattr(gpu, "launch", watch)
     v, ids = rng.standard_normal((2, 9000)), np.arange(2)
     codecs = [compressor({"name": name, "k": 300}) for name in ("top-k", "top-k-quantize")]
     for k in range(4):

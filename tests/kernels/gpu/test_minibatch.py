@@ -7,12 +7,14 @@ from scipy.special import expit, softmax
 import decentral
 from decentral import estimators
 from decentral.errors import ConfigError
-from decentral.kernels import gpu, gpu_minibatch
+from decentral.kernels import gpu
 from decentral.problems import Logistic, NonconvexLogistic, Softmax
 from decentral.problems.linear_samples import Loss
-from decentral.self_check import gpu_fallback, gpu_kernels, gpu_samples
+from decentral.self_check import gpu_kernels
+from decentral.self_check.operations import OPERATIONS
 from tests.kernels.gpu import strict
 from tests.support.device import experiment
+from tests.support.operations import launchers
 
 PTR = np.array([0, 4, 10, 30])
 SIZES = np.diff(PTR)[:, None]
@@ -53,7 +55,7 @@ def test_a_weighted_saga_step_with_repeated_samples(device, dtype, loss, outputs
 
     model = map(device.give, (X, targets, SIZES.astype(dtype)))
     found = [device.give(a) for a in (table, mean, np.full_like(x, np.nan))]
-    gpu_minibatch.minibatch_estimate(
+    launchers.minibatch_estimate(
         *model, loss, l2, *map(device.give, (samples, weights, x)), *found[:2], True, found[2], is_free
     )
 
@@ -113,7 +115,7 @@ def test_a_problem_without_kernels_needs_whole_batches(cuda):
         )
 
 
-@pytest.mark.parametrize("case", [case for case in gpu_samples.all_cases(()) if case[0] == "minibatch_estimate"])
+@pytest.mark.parametrize("case", list(OPERATIONS["minibatch_estimate"].cases(())))
 def test_the_check_does_not_depend_on_the_order_of_sums(case, monkeypatch):
     rng = np.random.default_rng(0)
 
@@ -121,14 +123,15 @@ def test_the_check_does_not_depend_on_the_order_of_sums(case, monkeypatch):
         terms = a[..., None] * b[:, None]
         return rng.permuted(terms, axis=2).cumsum(axis=2)[:, :, -1]
 
-    for call, shuffled in zip(gpu_samples.arguments(case), gpu_samples.arguments(case), strict=True):
-        gpu_fallback.minibatch_estimate(*call)
+    operation = OPERATIONS["minibatch_estimate"]
+    for call, shuffled in zip(operation.calls(case), operation.calls(case), strict=True):
+        operation.numpy(*call)
         with monkeypatch.context() as patch:
             patch.setattr(np, "matmul", shuffled_matmul)
-            gpu_fallback.minibatch_estimate(*shuffled)
+            operation.numpy(*shuffled)
         for a, b in zip(call, shuffled, strict=True):
             if isinstance(a, np.ndarray):
-                np.testing.assert_allclose(a, b, rtol=16 * np.finfo(case[1]).eps)
+                np.testing.assert_allclose(a, b, rtol=16 * np.finfo(case[0]).eps)
 
 
 def test_a_wrong_kernel_is_replaced(cupy):

@@ -8,11 +8,11 @@ import pytest
 import decentral
 from decentral.autotune import own_models
 from decentral.errors import ConfigError, RunWarning
-from decentral.kernels import devices
 from decentral.networks import tensors
 from decentral.networks.array_problem import TorchModule, cross_entropy
 from decentral.networks.task import Task
 from decentral.networks.task_problem import TaskKeys, TaskProblem
+from tests.support.operations import choose_unchecked
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 X = np.random.default_rng(0).normal(size=(12, 5))
@@ -66,7 +66,7 @@ def test_vmap_is_tried_and_metrics_run_on_the_device(on_gpu, monkeypatch):
         x = problem.start + np.array([[0.1], [-0.3]]) * np.arange(problem.d)
         metrics = (problem.loss_sums, problem.error_rate, lambda x: problem.judge(x, X, Y))
         expected = [metric(x) for metric in metrics]
-        device = devices.choose("cuda:1")
+        device = choose_unchecked("cuda:1")
         moved = problem.to_device(device)
         assert problem.model.use_vmap and not moved.model.use_vmap
         for metric, values in zip(metrics, expected, strict=True):

@@ -8,8 +8,8 @@ import pytest
 
 from decentral import kernels
 from decentral.errors import ConfigError, DivergedError
-from decentral.kernels import gpu
 from decentral.neighborhood.ranks import Ranks
+from tests.support.operations import unchecked
 from tests.torch.models import RANK, batch, joined, nn, row, seeded, torch, train
 
 # isort: split
@@ -167,7 +167,7 @@ def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
     generator = torch.Generator().manual_seed(RANK)
     with on_gpu() as cuda:
         optimizer, peers = joined(model.to(DEVICE), lr=0.001, algorithm="pairs")
-        kernels.device.functions = gpu  # the self-check waits at the first call of each kernel
+        unchecked(kernels.device)  # the self-check waits at the first call of each kernel
         with peers:
             for context in nullcontext(), costs.counting(cuda):  # the first step also compares the ranks' weights
                 for p in model:
@@ -189,7 +189,7 @@ def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(o
     counts = []
     with on_gpu() as cuda:
         optimizer, peers = joined(model.to(DEVICE), partial(torch.optim.AdamW, fused=True), 0.001, parts=8, **keys)
-        kernels.device.functions = gpu
+        unchecked(kernels.device)
         with peers:
             for _ in range(10):
                 for p in model:

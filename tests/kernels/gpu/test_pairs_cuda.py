@@ -8,11 +8,12 @@ import pytest
 from decentral import kernels
 from decentral.errors import ConfigError
 from decentral.kernels import gpu, pairs
-from decentral.kernels.devices import choose
-from decentral.self_check import gpu_kernels, gpu_samples
+from decentral.self_check import gpu_kernels
+from decentral.self_check.operations import OPERATIONS
 from tests.kernels import pairs_cases as cases
 from tests.kernels.gpu import plain, strict
 from tests.kernels.pairs_cases import PASSES, REALS
+from tests.support.operations import choose_unchecked
 
 each_real = pytest.mark.parametrize("dtype", REALS)
 emulated = pytest.mark.parametrize("selected", ["emulator"], indirect=True)
@@ -27,7 +28,7 @@ def selected(request, monkeypatch):
         monkeypatch.setattr(gpu, "cupy", lambda: module)
     gpu.kernel.cache_clear()
     try:
-        device = choose("cuda")
+        device = choose_unchecked("cuda")
     except ConfigError as error:
         pytest.skip(f"no CUDA device ({error})")
     yield device
@@ -53,7 +54,7 @@ def test_cuda_has_the_bits_of_numpy(selected, dtype):
 def test_the_fallback_has_the_bits_of_numpy(selected, dtype, monkeypatch):
     plain.allow_fallback(monkeypatch)
     monkeypatch.setattr(kernels, "disabled", True)
-    selected.functions = gpu_kernels.Checked()
+    gpu_kernels.Checked().equip(selected)
     cases.check_hard_exchanges(compared_on(selected), dtype, blocks=150)
     assert selected.functions.record["fallback"] == [f"pairs_{name}" for name in PASSES]
 
@@ -66,7 +67,8 @@ def test_a_wrong_kernel_is_replaced_at_its_first_call(selected, name, output, mo
     plain.allow_fallback(monkeypatch)
     monkeypatch.setattr(kernels, "disabled", False)
     selected.namespace.faults[f"pairs_{name}"] = output
-    selected.functions = checked = gpu_kernels.Checked()
+    checked = gpu_kernels.Checked()
+    checked.equip(selected)
     checked.quiet = True
     cases.check_limits_of_the_levels(compared_on(selected), np.float32)
     assert checked.record["fallback"] == [f"pairs_{name}"] and len(checked.record["passed"]) == len(PASSES) - 1
@@ -75,7 +77,7 @@ def test_a_wrong_kernel_is_replaced_at_its_first_call(selected, name, output, mo
 @pytest.mark.core
 def test_the_samples_of_the_self_check_need_all_levels():
     for name, expected in ("verify", [0, 1, 1, 0, 0]), ("widen", [0, 0, 1, 0]):
-        (arguments,) = gpu_samples.arguments((f"pairs_{name}",))
+        (arguments,) = OPERATIONS[f"pairs_{name}"].calls(())
         cases.reference(name, *arguments)
         assert arguments[-1].tolist() == expected
 

@@ -1,4 +1,4 @@
-"""A device checks its kernels, and goes on with plain CuPy operations where they fail. On the stand-in; no GPU has run this."""
+"""A device checks its kernels, and goes on with plain CuPy operations where they fail. On the stand-in."""
 
 from __future__ import annotations
 
@@ -18,10 +18,13 @@ from decentral.cli import gpu_check
 from decentral.compressors import build as compressor
 from decentral.errors import ConfigError, NonFiniteError, TransportError
 from decentral.kernels import gpu
+from decentral.kernels.gpu import largest
 from decentral.neighborhood.ranks import Ranks
 from decentral.random import Key, Purpose
-from decentral.self_check import gpu_fallback, gpu_kernels, gpu_samples
+from decentral.self_check import gpu_kernels
+from decentral.self_check.operations import OPERATIONS
 from tests.kernels.gpu import plain, strict
+from tests.support.operations import kernel_names
 from tests.support.self_check import QUANTIZE, run
 
 COMPRESSORS = (
@@ -135,11 +138,12 @@ def test_the_fallback_raises_at_the_next_fetch_as_the_kernels_do(cupy, c):
 def test_the_primal_dual_fallback_has_the_bits_of_the_kernels(cupy, name, real):
     cupy()
     device = gpu_kernels.choose("cuda")
-    for call in gpu_samples.arguments((name, real)):
+    operation = OPERATIONS[name]
+    for call in operation.calls((real,)):
         results = []
-        for functions in gpu, gpu_fallback:
+        for function in operation.cuda, operation.numpy:
             on_device = [device.give(a) if isinstance(a, np.ndarray) else a for a in call]
-            getattr(functions, name)(*on_device)
+            function(*on_device)
             results.append([a.get().tobytes() for a in on_device if isinstance(a, strict.ndarray)])
         assert results[0] == results[1]
 
@@ -149,7 +153,7 @@ def test_the_primal_dual_fallback_has_the_bits_of_the_kernels(cupy, name, real):
     [
         *((QUANTIZE | {"block": block}, d) for block in (0, 96, 1024, 2048) for d in (1000, 2100)),
         ({"name": "low-bit", "bits": 2}, 40),
-        ({"name": "top-k", "k": 9}, gpu.SAMPLES + 1),
+        ({"name": "top-k", "k": 9}, largest.SAMPLES + 1),
     ],
 )
 def test_a_sample_launches_the_kernels_of_the_call(cupy, c, d):
@@ -219,7 +223,7 @@ def report(monkeypatch, capsys):
     return lambda: (gpu_check.check_gpu(), capsys.readouterr().out)
 
 
-def test_the_report_covers_every_kernel(cupy, report, kernel_names):
+def test_the_report_covers_every_kernel(cupy, report):
     module = cupy()
     passed, text = report()
     assert passed and "FAILED" not in text and kernels.device is None, text
@@ -241,7 +245,7 @@ def test_the_report_covers_every_kernel(cupy, report, kernel_names):
 @pytest.mark.parametrize("fault, words", [(2, "differs"), ("compile", "does not compile"), ("poison", "unusable")])
 def test_the_report_names_a_failure_and_nobody(cupy, report, monkeypatch, fault, words):
     cupy({"total<float>": fault})
-    monkeypatch.setattr(gpu_samples, "all_cases", lambda widths: [("total", "f"), ("total", "d"), ("gain", "f")])
+    monkeypatch.setattr(gpu_check, "OPERATIONS", {name: OPERATIONS[name] for name in ("total", "gain")})
     monkeypatch.setattr(gpu_check.bench, "bodies", lambda *_: [])
     passed, text = report()
     assert not passed and "FAILED, CUDA: total<float>" in text and words in text
@@ -253,7 +257,7 @@ def test_the_report_times_torch_where_it_can_use_the_gpu(cupy, report, monkeypat
     cupy()
     torch = MagicMock(__version__="2.6.0", version=SimpleNamespace(cuda="12.4"))
     monkeypatch.setitem(sys.modules, "torch", torch)
-    monkeypatch.setattr(gpu_samples, "all_cases", lambda widths: [])
+    monkeypatch.setattr(gpu_check, "OPERATIONS", {})
     monkeypatch.setattr(
         gpu_check.bench, "bodies", lambda *_: [(gpu_check.bench.COPY, int), (gpu_check.bench.TOP_K, int)]
     )

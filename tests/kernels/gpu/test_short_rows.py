@@ -5,7 +5,8 @@ import pytest
 
 from decentral.compressors.places import places_of
 from decentral.errors import TransportError
-from decentral.kernels import gpu, gpu_top_k
+from decentral.kernels import gpu
+from tests.support.operations import launchers
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
@@ -26,7 +27,7 @@ def test_reading_agrees_with_numpy(device, dtype, d, k):
         except TransportError:
             valid[row] = False
     outputs = [device.give(a) for a in (np.zeros_like(places), np.zeros_like(values), np.zeros(rows, np.int32))]
-    gpu_top_k.top_k_read(device.give(np.hstack((values.view(np.uint8), stream))), d, code.low, *outputs)
+    launchers.top_k_read(device.give(np.hstack((values.view(np.uint8), stream))), d, code.low, *outputs)
     found_places, found_values, bad = map(device.take, outputs)
     np.testing.assert_array_equal(bad == 0, valid)
     np.testing.assert_array_equal(found_places[valid], places[valid])
@@ -38,5 +39,5 @@ def test_selection_is_one_launch_that_flags_rows(device):
     v[0, -1], v[2, 0] = np.nan, -np.inf
     payload = device.give(np.zeros((3, 16 + code.nbytes), np.uint8))
     with gpu.recording() as launched:
-        assert gpu.top_k(device.give(v), None, payload, 16, 2, code.low, None) == [0, 2]
+        assert launchers.top_k(device.give(v), None, payload, 16, 2, code.low, None) == [0, 2]
     assert launched == ["top_k_short<double>", "pack_places"]

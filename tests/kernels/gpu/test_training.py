@@ -8,11 +8,11 @@ import pytest
 from decentral import kernels
 from decentral.errors import ConfigError
 from decentral.kernels import gpu, primal_dual
-from decentral.kernels.devices import choose
 from decentral.kernels.primal_dual import BLOCK
 from tests.kernels.gpu import primal_dual_cases as cases
 from tests.kernels.gpu import strict
 from tests.kernels.gpu.primal_dual_cases import OPTIONS, REALS, arguments, runner
+from tests.support.operations import choose_unchecked
 
 
 @pytest.fixture(params=["emulator", "cuda"] if find_spec("cupy") else ["emulator"])
@@ -24,7 +24,7 @@ def run(request, monkeypatch):
         monkeypatch.setattr(gpu, "cupy", lambda: module)
     gpu.kernel.cache_clear()
     try:
-        device = choose("cuda")
+        device = choose_unchecked("cuda")
     except ConfigError as error:
         pytest.skip(f"no CUDA device ({error})")
     yield runner(device.give, lambda a: a.get())

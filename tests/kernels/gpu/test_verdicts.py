@@ -9,20 +9,22 @@ from decentral import kernels
 from decentral.cli import gpu_check
 from decentral.kernels import gpu
 from decentral.problems.linear_models import LinearModel
-from decentral.self_check import gpu_fallback, gpu_kernels
+from decentral.self_check import gpu_kernels
+from decentral.self_check.operations import OPERATIONS
 
 pytestmark = pytest.mark.core
 
 
 def test_one_wrong_bit_fails_the_check(monkeypatch):
+    total = OPERATIONS["total"]
+
     def wrong_total(z, ptr, out):
-        gpu_fallback.total(z, ptr, out)
+        total.numpy(z, ptr, out)
         out.view(np.uint32)[0, 0] ^= 1
 
     monkeypatch.setattr(gpu, "cupy", lambda: SimpleNamespace(asarray=np.array, asnumpy=np.array))
-    case = ("total", "f")
-    assert gpu_kernels.check(case, gpu_fallback).failure == ""
-    verdict = gpu_kernels.check(case, SimpleNamespace(total=wrong_total))
+    assert gpu_kernels.check(total, ("f",), total.numpy).failure == ""
+    verdict = gpu_kernels.check(total, ("f",), wrong_total)
     assert verdict.failure == "total differs from the CPU in 1 entry of a sample"
 
 

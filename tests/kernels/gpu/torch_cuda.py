@@ -226,7 +226,7 @@ def _connect(cupy, monkeypatch):
     synchronize = cupy.cuda.get_current_stream().synchronize
     cupy.cuda.get_current_stream = current_stream
     cupy.cuda.Device, cupy.cuda.PythonFunctionAllocator = device, allocator
-    cupy.cuda.ExternalStream = lambda pointer, number: Reusable(cuda, "cupy_stream", pointer)
+    cupy.cuda.Stream = SimpleNamespace(from_external=lambda stream: Reusable(cuda, "cupy_stream", stream.cuda_stream))
     cupy.cuda.using_allocator = lambda allocate: setting(cuda, "cupy_allocator", allocate)
     cupy.empty = lambda shape, dtype: cuda.check() or cuda.cupy_allocator(empty(shape, dtype))
     cupy.from_dlpack = exported

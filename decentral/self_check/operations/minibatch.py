@@ -1,18 +1,19 @@
-"""The fallback of the minibatch kernels, and the inputs on which they are checked."""
+"""The minibatch estimate of a linear model."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
+from itertools import product
 
 import numpy as np
+from numpy.random import Generator
 
 from decentral import kernels
-from decentral.kernels.gpu import TILE, Array
-from decentral.kernels.gpu_minibatch import CHUNK
+from decentral.kernels.gpu import TILE, Array, minibatch
+from decentral.kernels.gpu.minibatch import CHUNK
 from decentral.problems.base import softmax
 from decentral.problems.linear_models import sigmoid_of_minus
 from decentral.problems.linear_samples import Loss
+from decentral.self_check.operations.operation import BOTH, REALS, Calls, Operation
 
 SIZES = np.array([3, 8])
 """The samples of each agent. Every batch repeats some of the first agent's."""
@@ -73,7 +74,7 @@ def _coefficients(loss: int, products: Array, targets: Array) -> Array:
     return softmax(products) - (targets == classes)
 
 
-def calls(rng: np.random.Generator, real: str, loss: Loss, is_chunked: bool) -> Iterator[tuple[Any, ...]]:
+def _minibatch_estimate_calls(rng: Generator, real: str, loss: Loss, is_chunked: bool) -> Calls:
     """Yield arguments whose results are within the check's tolerance in any order of the sums.
 
     Features and models are small multiples of powers of two, so their products add up exactly. A sum over a batch has
@@ -101,3 +102,15 @@ def calls(rng: np.random.Generator, real: str, loss: Loss, is_chunked: bool) -> 
         table = rng.uniform(-3, -2, (total, outputs)).astype(real)
         mean = rng.uniform(1, 2, x.shape).astype(real)
         yield *model, 100.0, samples, weights, x, table, mean, renew, np.zeros_like(x), free_intercept
+
+
+OPERATIONS = (
+    Operation(
+        numpy=plain_estimate,
+        cuda=minibatch.minibatch_estimate,
+        sample=_minibatch_estimate_calls,
+        parameters=lambda X, targets, counts, loss, l2, samples, *_: (X.dtype.char, loss, samples.shape[1] > CHUNK),
+        cases=lambda widths: product(REALS, Loss, BOTH),
+        is_exact=False,
+    ),
+)

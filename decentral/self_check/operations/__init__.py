@@ -1,0 +1,15 @@
+"""The table of kernels: each operation once, with its NumPy definition, its C and CUDA versions and a sample input.
+
+A `Device` gets a method for each row. A run's self-check, `decentral check --gpu` and the tests loop over the rows.
+"""
+
+from __future__ import annotations
+
+from decentral.self_check.operations import draws, eden, minibatch, pairs, primal_dual, quantizers, sparse, sums
+from decentral.self_check.operations.operation import Operation
+
+OPERATIONS: dict[str, Operation] = {
+    operation.name: operation
+    for module in (draws, quantizers, eden, sparse, sums, primal_dual, pairs, minibatch)
+    for operation in module.OPERATIONS
+}
