@@ -34,6 +34,7 @@ from decentral import algorithms
 from decentral.algorithms.base import PLAIN
 from decentral.algorithms.checks import declared
 from decentral.errors import ConfigError
+from decentral.kernels import namespace
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.traffic import HEADER
 from decentral.state import Agents, Array, added_later, rows
@@ -125,12 +126,14 @@ def with_history(state: Any, history: History) -> Any:
 
 def empty_history(state: Any) -> History:
     blocks = [Block(copy.deepcopy(state), np.zeros_like(state.x)) for _ in range(MEMORY)]
-    return History(blocks, state.x.copy(), np.zeros((len(state.x), MEMORY, MEMORY)), _consecutive(len(state.x)))
+    products = namespace(state.x).zeros((len(state.x), MEMORY, MEMORY), np.float64)
+    return History(blocks, state.x.copy(), products, _consecutive(state.x))
 
 
-def _consecutive(agents: int) -> Agents:
+def _consecutive(x: Agents) -> Agents:
     """Return the positions of blocks between which nothing was extrapolated."""
-    return np.tile(np.arange(1.0 - MEMORY, 1.0), (agents, 1))
+    positions: Agents = namespace(x).asarray(np.tile(np.arange(1.0 - MEMORY, 1.0), (len(x), 1)))
+    return positions
 
 
 def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
@@ -140,17 +143,17 @@ def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
         hood.settle()
         _remember(state, history)
         _add_products(history, done - 1, hood)
-        _extrapolate(state, history)
+        _extrapolate(state, history, hood)
     if done % block == 0:
         history.start[...] = state.x
 
 
-def _extrapolate(state: Any, history: History) -> None:
+def _extrapolate(state: Any, history: History, hood: Neighborhood) -> None:
     """Apply (2) with its safeguards, once the history has the newest block."""
     if history.positions is None:  # The checkpoint is from before 0.18.0.
-        history.positions = _consecutive(len(state.x))
-    products = history.products[0]
-    positions = np.append(history.positions[0, 1:], 1.0)
+        history.positions = _consecutive(state.x)
+    products = hood.take(history.products[0])
+    positions = np.append(hood.take(history.positions[0, 1:]), 1.0)
     has_jumped = positions[-2] < -LONG_JUMP
     if has_jumped and products[-1, -2] < -OVERSHOOT * products[-2, -2]:
         _withdraw(state, history)
@@ -160,7 +163,7 @@ def _extrapolate(state: Any, history: History) -> None:
     if jump >= -LARGEST_RETREAT:
         _combine(state, history.blocks, weights)
         positions -= jump
-    history.positions[...] = positions - 1
+    history.positions[...] = hood.give(positions - 1)
 
 
 def _withdraw(state: Any, history: History) -> None:
@@ -170,7 +173,7 @@ def _withdraw(state: Any, history: History) -> None:
     for block in history.blocks:
         block.change[...] = 0
     history.products[...] = 0
-    history.positions = _consecutive(len(state.x))
+    history.positions = _consecutive(state.x)
 
 
 def _arrays_beside(state: Any, block: Block) -> list[tuple[Array, Array]]:
@@ -190,7 +193,7 @@ def _remember(state: Any, history: History) -> None:
 def _add_products(history: History, k: int, hood: Neighborhood) -> None:
     """Each agent sums its own row, and the mean adds them in order. So the bits do not depend on the ranks. COLLECTIVE."""
     newest = history.blocks[-1].change.astype(np.float64)
-    own = np.stack([(newest * block.change).sum(axis=1) for block in history.blocks], axis=1)
+    own = np.concatenate([(newest * block.change).sum(axis=1, keepdims=True) for block in history.blocks], axis=1)
     mean = hood.mean(hood.to_neighbors(PLAIN, own, k))
     hood.vectors -= 1  # Its bytes count, but it is no vector.
     products = history.products

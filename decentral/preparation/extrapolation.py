@@ -86,8 +86,6 @@ def _why_not(e: Experiment, setup: Setup) -> str:
         return "it needs a constant step size"
     if not e.network.is_reliable or e.transport.patience or setup.graph.changes is not None:
         return "it needs a static graph on which every message arrives"
-    if e.device != "cpu":
-        return 'it needs device = "cpu"'
     compressor = compressor_of(e.method()[0])
     is_unbiased = compressor.name != "auto" and compressor.relative and compressor.omega(problem.d) is not None
     if not is_unbiased or typical_variance(compressor, problem.d) > LARGEST_VARIANCE:
