@@ -57,7 +57,7 @@ def init_process_group(backend: str | None = None, **arguments: Any) -> torch.de
     launcher the group has one rank.
 
     Args:
-        backend: The backend of `torch.distributed`. The default is "nccl" with a GPU, and "gloo" without.
+        backend: The backend of `torch.distributed`. The default is "nccl" if each rank has its own GPU, and otherwise "gloo".
         **arguments: Further arguments of `torch.distributed.init_process_group`.
 
     Returns:
@@ -68,5 +68,18 @@ def init_process_group(backend: str | None = None, **arguments: Any) -> torch.de
     if "RANK" not in os.environ:
         arguments = {"store": torch.distributed.HashStore(), "rank": 0, "world_size": 1} | arguments
     if not torch.distributed.is_initialized():
-        torch.distributed.init_process_group(backend or ("nccl" if device.type == "cuda" else "gloo"), **arguments)
+        torch.distributed.init_process_group(backend or _default_backend(device), **arguments)
     return device
+
+
+def _default_backend(device: torch.device) -> str:
+    """NCCL refuses ranks that share a GPU. COLLECTIVE."""
+    own = None
+    if device.type == "cuda":
+        own = str(torch.cuda.get_device_properties(device).uuid)
+    gpus = [own]
+    if launcher.launched() > 1:
+        gpus = the_job().ranks.all_gather(own)
+    if None in gpus or len(set(gpus)) < len(gpus):
+        return "gloo"
+    return "nccl"
