@@ -97,6 +97,15 @@ def count_gpus(name: str) -> int:
         raise ConfigError(f"no GPU is available ({reason})") from None
 
 
+def is_inherited() -> bool:
+    """Whether this process cannot use CUDA, because it is the fork of one that has."""
+    try:
+        gpu.cupy().cuda.runtime.memGetInfo()
+    except Exception as error:  # `choose` explains all other failures.
+        return "Initialization" in str(error)
+    return False
+
+
 def _other_vendor() -> str:
     """Return the advice for a machine on which installing CuPy or NVIDIA's driver would not help, and otherwise ""."""
     if getattr(sys.modules.get("torch.version"), "hip", None):

@@ -43,7 +43,7 @@ from decentral.study.trials import (
     ran,
     trials_folder,
 )
-from decentral.study.workers import take_turn, worker
+from decentral.study.workers import refuse_inherited_cuda, take_turn, worker
 
 log = logs.Logger(__name__)
 
@@ -179,6 +179,8 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
                 log.warning(tuning.other_version)
     failed_before = [(tuning, n) for tuning in tunings for n in tuning.failures]
     processes = min(workers, trials * len(tunings))
+    if processes > 1:
+        refuse_inherited_cuda([experiment], "Pass workers=1, or tune in a new process")
     helpers = [worker(_work, tunings, trials, True, None, place=(w, workers)) for w in range(1, processes)]
     try:
         with take_turn(0, workers):

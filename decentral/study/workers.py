@@ -12,6 +12,7 @@ import multiprocessing
 import os
 import shutil
 import signal
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -71,6 +72,7 @@ def work_off(
     Returns:
         The signal that stopped the work, or 0, and the final counts by status.
     """
+    refuse_inherited_cuda([e for e in runs if not done(e)], "Start the study in a new process")
     with logs.listening(mute=part[0] > 0):
         _set_aside_outdated(runs, resume)
     begun = now()
@@ -124,6 +126,20 @@ def work_off(
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
+
+
+def refuse_inherited_cuda(runs: Sequence[Experiment], advice: str) -> None:
+    """Raise ConfigError if these runs need a GPU, and a forked worker could not use it."""
+    on_gpu = [e for e in runs if e.device != "cpu"]
+    may_have_used_cuda = "cupy" in sys.modules or "torch" in sys.modules
+    if on_gpu and may_have_used_cuda and any(in_child(_has_inherited_cuda, on_gpu[:1])):
+        raise ConfigError(
+            f'device = "{on_gpu[0].device}": this process has used CUDA, which then fails in its workers. {advice}'
+        )
+
+
+def _has_inherited_cuda(run: Experiment) -> bool:
+    return devices.is_inherited()
 
 
 def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:

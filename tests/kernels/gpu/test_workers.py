@@ -1,11 +1,13 @@
 """The workers of a study and of a tuning take the GPUs in turn, and none is forked from a process that has used CUDA."""
 
 import os
+import sys
 
 import pytest
 
 import decentral
 from decentral import kernels
+from decentral.errors import ConfigError
 from decentral.kernels import devices, gpu
 from decentral.study import workers
 from tests.kernels.gpu import strict
@@ -63,3 +65,23 @@ def test_workers_of_a_tuning(used, tmp_path, monkeypatch):
     asked = experiment(tmp_path, device="cuda", algorithm=METHOD, rounds=2, target={"grad_norm_sq": 1e-3})
     decentral.tune(asked, ["d-psgd", "nids"], trials=2, workers=2)
     assert used() == ["2", "3"] and devices.worker == 0
+
+
+def test_a_process_that_has_used_cuda_is_refused_before_any_run(used, tmp_path, monkeypatch):
+    pytest.importorskip("optuna", reason="Optuna is not installed")
+    parent = os.getpid()
+
+    def fails_in_a_fork():
+        if os.getpid() != parent:
+            raise RuntimeError("cudaErrorInitializationError: initialization error")
+
+    gpu.cupy().cuda.runtime.memGetInfo = fails_in_a_fork
+    monkeypatch.setitem(sys.modules, "cupy", gpu.cupy())
+    asked = experiment(tmp_path, device="cuda", algorithm=METHOD, rounds=2, target={"grad_norm_sq": 1e-3})
+    with pytest.raises(ConfigError, match="has used CUDA.*study in a new process"):
+        workers.work_off([asked], 2, (0, 1), lambda *counts: None)
+    assert not asked.folder.exists()
+    with pytest.raises(ConfigError, match="has used CUDA.*workers=1"):
+        decentral.tune(asked, ["d-psgd"], trials=2, workers=2)
+    on_cpu = experiment(tmp_path, algorithm=METHOD, rounds=2)
+    assert workers.work_off([on_cpu], 2, (0, 1), lambda *counts: None) == (0, {"finished": 1})
