@@ -104,7 +104,7 @@ def sampled(
     if n_small == problem.n:
         return problem.estimate(x, None, table, mean, renew), sizes
     if kernels.device_of(x) is not None:
-        return padded_estimate(problem, x, key, batch, table, mean, renew, weighted, small), np.minimum(sizes, batch)
+        return padded_estimate(problem, x, key, batch, table, mean, renew, weighted), np.minimum(sizes, batch)
     cached = vars(problem).get(
         "_few"
     )  # copying the small agents' samples in each step would take longer than the gradient

@@ -11,7 +11,7 @@ import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.estimators.base import Estimator, Memory, draws_in_epochs
-from decentral.estimators.compiled_steps import BATCH, CompiledSteps, has_kernel
+from decentral.estimators.compiled_steps import BATCH, CompiledSteps, compiled_steps_of
 from decentral.estimators.scaled import ScaledOracle, unscaled
 from decentral.estimators.sgd import SGD
 from decentral.estimators.site_batches import of_agents, with_largest_batch
@@ -157,9 +157,7 @@ class Oracle:
     @cached_property
     def compiled_steps(self) -> CompiledSteps | None:
         """The kernel for `take_steps`, or None if this problem and estimator have none."""
-        if not has_kernel(self.problem, self.estimator):
-            return None
-        return CompiledSteps(self.problem, self.estimator, self.agents, self.seed)
+        return compiled_steps_of(self.problem, self.estimator, self.agents, self.seed)
 
     @property
     def teaching(self) -> Any:

@@ -98,7 +98,7 @@ def weighted_estimate(
     problem: Problem, x: Agents, key: Key, batch: int, table: Array | None, mean: Agents | None, renew: bool
 ) -> Agents:
     """Return `Problem.estimate` for a batch of tickets."""
-    drawn, weights = _draw_tickets(problem, key, batch)
+    drawn, weights = _draw_tickets(tickets_of(problem), problem.sizes, key, batch)
     return _estimate_of_draws(problem, x, drawn, weights, table, mean, renew)
 
 
@@ -111,33 +111,39 @@ def padded_estimate(
     mean: Agents | None,
     renew: bool,
     weighted: bool,
-    small: Array,
 ) -> Agents:
-    """Return the estimate of `sampled` on a GPU, if the agents in the mask `small` use all their samples.
-
-    Such an agent fills its batch by repeating its last sample with the weight zero.
-    """
-    if weighted:
-        drawn, weights = _draw_tickets(problem, key, batch)
-    else:
-        drawn = np.sort(sample_batches(key, np.maximum(problem.sizes, batch), batch), axis=1)
-        weights = np.ones(drawn.shape)
-    sizes = problem.sizes[small, None]
-    positions = np.arange(batch)
-    drawn[small] = np.minimum(positions, sizes - 1)
-    weights[small] = np.where(positions < sizes, batch / sizes, 0.0)
+    """Return the estimate of `sampled` on a GPU, if some agents use all their samples."""
+    tickets = tickets_of(problem) if weighted else None
+    drawn, weights = padded_batches(key, problem.sizes, batch, tickets)
     return _estimate_of_draws(problem, x, drawn, weights, table, mean, renew)
 
 
-def _draw_tickets(problem: Problem, key: Key, batch: int) -> tuple[Array, Array]:
+def padded_batches(key: Key, sizes: Array, batch: int, tickets: Tickets | None) -> tuple[Array, Array]:
+    """Return each agent's sorted batch and the weights of its samples, both of shape (n, B).
+
+    An agent that uses all its samples fills its batch by repeating the last one with the weight zero.
+    """
+    if tickets is not None:
+        drawn, weights = _draw_tickets(tickets, sizes, key, batch)
+    else:
+        drawn = np.sort(sample_batches(key, np.maximum(sizes, batch), batch), axis=1)
+        weights = np.ones(drawn.shape)
+    small = sizes <= batch
+    few = sizes[small, None]
+    positions = np.arange(batch)
+    drawn[small] = np.minimum(positions, few - 1)
+    weights[small] = np.where(positions < few, batch / few, 0.0)
+    return drawn, weights
+
+
+def _draw_tickets(tickets: Tickets, sizes: Array, key: Key, batch: int) -> tuple[Array, Array]:
     """Return each agent's sorted batch and the weights of its samples, both of shape (n, B)."""
-    tickets = tickets_of(problem)
     drawn = np.sort(tickets.draw(key, batch), axis=1)
-    return drawn, tickets.weights[_rows_of(problem, drawn)]
+    return drawn, tickets.weights[_rows_of(sizes, drawn)]
 
 
-def _rows_of(problem: Problem, drawn: Array) -> Array:
-    return (np.cumsum(problem.sizes) - problem.sizes)[:, None] + drawn
+def _rows_of(sizes: Array, drawn: Array) -> Array:
+    return (np.cumsum(sizes) - sizes)[:, None] + drawn
 
 
 def _estimate_of_draws(
@@ -148,7 +154,7 @@ def _estimate_of_draws(
         return on_device.estimate(problem, x, drawn, table, mean, renew, weights)
     assert table is not None and mean is not None
     index = problem.give(drawn)
-    at = problem.give(_rows_of(problem, drawn))
+    at = problem.give(_rows_of(problem.sizes, drawn))
     new = problem.coefficients(x, index)
     change = new - table[at]
 

@@ -132,7 +132,6 @@ class SVRG:
     def _table_snapshot(self, problem: Problem, memory: Memory, x: Agents, who: Array, takes_some: bool) -> None:
         """Store the coefficients of all samples of the agents in the mask `who` (n,), and their mean gradient."""
         assert memory.table is not None and memory.mean is not None
-        selected = problem.give(who[:, None])
         if (
             takes_some
             and problem.device is None
@@ -145,6 +144,11 @@ class SVRG:
             return
         table = problem.coefficients(x)
         mean = problem.combine(table) / problem.counts(x)
+        if who.all():  # A GPU then needs no masks.
+            memory.table[...] = table
+            memory.mean[...] = mean
+            return
+        selected = problem.give(who[:, None])
         selected_samples = np.repeat(who, problem.sizes).reshape(-1, *[1] * (table.ndim - 1))
         np.copyto(memory.table, table, where=problem.give(selected_samples))
         np.copyto(memory.mean, mean, where=selected)

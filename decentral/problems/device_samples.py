@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from decentral.problems.base import samples_of
-from decentral.problems.linear_samples import Loss
+from decentral.problems.linear_samples import LinearSamples, Loss
 from decentral.state import Agents, Array
 
 
@@ -26,6 +26,11 @@ class DeviceSamples:
     ptr: Array
     loss: Loss
     is_ridge: bool = True
+
+    def linear_samples(self, problem: Any) -> LinearSamples:
+        """Return the first arguments of `local_steps` on the device."""
+        ptr = problem.device.give(np.ascontiguousarray(self.ptr, np.int64))
+        return LinearSamples(problem.X.reshape(-1), None, None, self.targets, ptr, problem.X.shape[1], self.loss)
 
     def estimate(
         self,

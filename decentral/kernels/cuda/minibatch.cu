@@ -1,4 +1,4 @@
-/* The gradient estimate of a linear model on a minibatch: see gpu_minibatch.py.
+/* The gradient estimate of a linear model on a minibatch: see gpu/minibatch.py.
  *
  *   coefficients   the coefficients of each draw, and their change against the table
  *   chunks         only for a large batch: the sums over each chunk of draws
@@ -39,6 +39,13 @@ INLINE void softmax(double *logits, i64 classes) {
     for (i64 c = lane_of(); c < classes; c += LANES) logits[c] /= sum;
 }
 
+/* The derivative of a sample's loss in output c. `value` is that output, or for softmax its probability. */
+INLINE double slope_of(int loss, double value, double target, i64 c) {
+    if (loss == SQUARES) return value - target;
+    if (loss == LOGISTIC) return -target / (1 + exponential(target * value));
+    return (double)c == target ? value - 1 : value;
+}
+
 /* Writes fresh and change (n, batch, outputs). A thread block serves one draw. Its warps share the products of each tile of the
  * features with each output, which go to the scratch array products (n, batch, tiles, outputs). table may be null. */
 template <typename Real>
@@ -69,11 +76,7 @@ __global__ void __launch_bounds__(1024)
     if (loss == SOFTMAX) softmax(products, outputs);
     const double target = convert<double>(targets[sample]);
     for (i64 c = lane_of(); c < outputs; c += LANES) {
-        double slope = products[c];
-        if (loss == SQUARES) slope -= target;
-        if (loss == LOGISTIC) slope = -target / (1 + exponential(target * slope));
-        if (loss == SOFTMAX && (double)c == target) slope -= 1;
-        const Real coefficient = convert<Real>(slope);
+        const Real coefficient = convert<Real>(slope_of(loss, products[c], target, c));
         fresh[draw * outputs + c] = coefficient;
         change[draw * outputs + c] = table ? sub(coefficient, table[sample * outputs + c]) : coefficient;
     }

@@ -315,6 +315,7 @@ class Parser {
         const string name = mnemonic.substr(0, mnemonic.find('.'));
         if (name == "call") return parse_call(instruction);
         if (name == "membar" || name == "fence") return; // all accesses are ordered here
+        if (name == "prefetch") return tokens.skip_past(";"); // there is no cache
         if (!OPCODE_NAMES.count(name)) refuse(mnemonic);
         instruction.opcode = OPCODE_NAMES.at(name);
         parse_modifiers(instruction, mnemonic);
