@@ -38,6 +38,7 @@ from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import NeuralProblem, masked_entries, restore_masked
+from decentral.problems.on_device import evaluated
 from decentral.state import Agents, Array, aligned_copy, rows
 
 if TYPE_CHECKING:
@@ -132,6 +133,11 @@ class Setup:
             return None
         coordinates: AnyCoordinates | None = self.data.coordinates
         return coordinates
+
+    @property
+    def evaluated_problem(self) -> Any:
+        """The local losses as the metrics evaluate them. On a GPU, those of a built-in problem read the samples there."""
+        return evaluated(self.problem, self.oracle.problem)
 
     @property
     def plan(self) -> str:

@@ -11,7 +11,10 @@ from msgspec import Struct
 from decentral import data
 from decentral.data.sparse import is_sparse
 from decentral.kinds.base import BRIEF_SAMPLES, Evaluator
+from decentral.problems import sides
 from decentral.problems.base import Problem
+from decentral.problems.on_device import OnDevice
+from decentral.problems.sides import is_on_device, on_host, rows_at
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -29,9 +32,20 @@ class HeldOut(Struct, frozen=True, eq=False):
     unit: float
     dtype: str
 
+    def given_to(self, problem: Problem) -> HeldOut:
+        """Return the rows on the problem's device, already converted."""
+        X = problem.empty(self.X.shape, data.numbers(self.X[:1], self.unit, self.dtype).dtype)
+        for part in sides.blocks(len(X), PIECE // X.shape[1]):
+            X[part] = problem.give(data.numbers(self.X[part], self.unit, self.dtype))
+        return HeldOut(X, problem.give(self.y), self.unit, self.dtype)
+
     def judge(self, problem: Problem, points: Array, rows: Array) -> Array:
         """Sum `Problem.judge` over these rows for each of the points (K, d). The result has shape (K, 2)."""
         found = np.zeros((len(points), 2))
+        if is_on_device(self.X):
+            for block in sides.blocks(len(rows), sides.DEVICE_BLOCK // max(self.X.shape[1], len(points))):
+                found += on_host(problem.judge(points, rows_at(self.X, rows[block]), rows_at(self.y, rows[block])))
+            return found
         width = self.X.size // max(1, self.X.shape[0]) if is_sparse(self.X) else self.X.shape[1]  # stored entries
         piece = max(1, PIECE // max(width, len(points)))
         for a in range(0, len(rows), piece):
@@ -49,6 +63,10 @@ class CommonRows:
     hood: Neighborhood
     names: tuple[str, ...] = ("loss", "error")
     moves_models = False
+
+    def __post_init__(self) -> None:
+        if isinstance(self.problem, OnDevice) and len(self.rows.y):
+            self.rows = self.rows.given_to(self.problem)
 
     def of_common(self, models: Array) -> Array:
         agents = self.hood.graph.n_agents
@@ -77,7 +95,7 @@ class SiteRows(CommonRows):
         return self.hood.sum(self.rows.judge(self.problem, models, own)) / count
 
     def of_each(self, models: Array, briefly: bool = False) -> Array:
-        return at_all_sites(self, models, self.hood)
+        return at_all_sites(self, on_host(models), self.hood)
 
 
 def at_all_sites(evaluator: Evaluator, models: Array, hood: Neighborhood) -> Array:

@@ -21,6 +21,8 @@ import numpy as np
 from decentral.algorithms.abilities import evaluates_common, has_one_model
 from decentral.algorithms.base import compressor_of
 from decentral.neighborhood.coded_mean import CodedMean, column_ranges, encodable, rounded_mean
+from decentral.problems import sides
+from decentral.problems.sides import beside, is_on_device, on_host
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -94,7 +96,7 @@ class Averaging:
         """Write the means (K, d) of the snapshots (K, n, d) to `out`, from a sum over the ranks in its type."""
         for at in range(0, x.shape[2], COLUMNS):
             piece = slice(at, at + COLUMNS)
-            out[:, piece] = self.hood.sum(x[:, :, piece].sum(axis=1, dtype=out.dtype))
+            out[:, piece] = self.hood.sum(on_host(x[:, :, piece].sum(axis=1, dtype=out.dtype)))
             out[:, piece] /= self.hood.graph.n_agents
 
     def exact(self, x: Agents, out: Array, may_agree: bool) -> None:
@@ -164,6 +166,19 @@ def _pieces(d: int) -> list[slice]:
     """Divide the columns evenly. That keeps the temporary arrays small."""
     count = min(max(d // COLUMNS // 8, 1), MOST_PIECES)
     return column_ranges(d, 1, count)
+
+
+def distances_from(x: Array, points: Array) -> Array:
+    """Return `squared_distances` (K,) of snapshots (K, n, d), each from its own point (K, d)."""
+    if not is_on_device(x):
+        return np.array(list(map(squared_distances, x, points)))
+    points = beside(points, x)[:, None]
+    total = np.zeros(len(x))
+    for piece in sides.blocks(x.shape[2], sides.DEVICE_BLOCK // (x.shape[0] * x.shape[1])):
+        apart = np.subtract(x[..., piece], points[..., piece], dtype=np.float64)
+        apart *= apart
+        total += on_host(apart.reshape(len(x), -1).sum(axis=1))
+    return total
 
 
 def squared_distances(x: Agents, point: Array) -> float:

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Protocol
 import numpy as np
 
 from decentral.kinds.base import Evaluator
-from decentral.metrics.mean_model import squared_distances
+from decentral.metrics.mean_model import distances_from
 from decentral.metrics.names import tests_agents, tests_mean
 from decentral.metrics.objective import Objective
 from decentral.metrics.running_statistics import RunningStatistics
+from decentral.problems.sides import beside, is_on_device
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ class DistanceToOptimum:
     sends_models = False
 
     def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
-        distances = np.array([squared_distances(models, self.x_star) for models in x])
+        distances = distances_from(x, np.tile(self.x_star, (len(x), 1)))
         return {"distance_sq": self.hood.sum(distances) / self.hood.graph.n_agents}
 
 
@@ -45,7 +46,7 @@ class LossOnOwnSamples:
     sends_models = False
 
     def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
-        losses = self.objective.own_losses(statistics.appended(x))
+        losses = self.objective.own_losses(with_statistics(x, statistics))
         return _mean_and_worst("loss", losses, self.objective.hood, is_maximized=False)
 
 
@@ -60,12 +61,20 @@ class ScoresOnTestSet:
         return self.evaluator.moves_models
 
     def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
-        scores = self.evaluator.of_each(statistics.appended(x))
+        scores = self.evaluator.of_each(with_statistics(x, statistics))
         columns: dict[str, Array] = {}
         for index, score in enumerate(self.evaluator.names):
             name = f"test_{score}"
             columns |= _mean_and_worst(name, scores[:, :, index], self.hood, is_maximized=name in self.maximized)
         return columns
+
+
+def with_statistics(x: Array, statistics: RunningStatistics) -> Array:
+    """Return `RunningStatistics.appended` on the side of the snapshots x."""
+    if not statistics.size or not is_on_device(x):
+        return statistics.appended(x)
+    rows = np.array([statistics.snapshot(index) for index in range(len(x))], x.dtype)
+    return np.concatenate((x, beside(rows, x)), axis=2)
 
 
 def _mean_and_worst(name: str, values: Array, hood: Neighborhood, is_maximized: bool) -> dict[str, Array]:

@@ -9,10 +9,11 @@ from typing import Protocol
 import numpy as np
 
 from decentral.kinds.base import Evaluator
-from decentral.metrics.mean_model import squared_distances
+from decentral.metrics.mean_model import distances_from
 from decentral.metrics.names import tests_mean
 from decentral.metrics.objective import Objective
 from decentral.metrics.sums import Sums
+from decentral.problems.sides import on_host
 from decentral.state import Array
 
 
@@ -55,7 +56,7 @@ class Loss:
 
     def columns(self, models: Models, sums: Sums) -> dict[str, Array]:
         hood = self.objective.hood
-        smooth = self.objective.losses.loss_sums(models.mean)
+        smooth = on_host(self.objective.losses.loss_sums(models.mean))
         nonsmooth = hood.n * self.objective.nonsmooth(models.mean_parameters)
         return {"loss": sums.later(smooth + nonsmooth, divisor=hood.graph.n_agents)}
 
@@ -67,7 +68,7 @@ class Consensus:
     def columns(self, models: Models, sums: Sums) -> dict[str, Array]:
         if models.consensus is not None:
             return {"consensus": np.array([models.consensus])}
-        distances = np.array(list(map(squared_distances, models.agents, models.mean_parameters)))
+        distances = distances_from(models.agents, models.mean_parameters)
         return {"consensus": sums.later(distances, divisor=self.n_agents)}
 
 
@@ -76,7 +77,7 @@ class ErrorRate:
     objective: Objective
 
     def columns(self, models: Models, sums: Sums) -> dict[str, Array]:
-        errors = self.objective.losses.error_rate(models.mean)
+        errors = on_host(self.objective.losses.error_rate(models.mean))
         return {"error_rate": sums.later(errors, divisor=self.objective.hood.graph.n_agents)}
 
 

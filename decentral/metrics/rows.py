@@ -16,11 +16,14 @@ import numpy as np
 from decentral.kinds import kind_of
 from decentral.kinds.base import Evaluator
 from decentral.metrics import of_agents, of_mean, of_state, own_metrics
+from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import COMPRESSION_ERROR, GAPS, METRICS, TOLD, WORST
 from decentral.metrics.objective import Objective
+from decentral.metrics.of_agents import with_statistics
 from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.snapshots import Snapshot, Snapshots
 from decentral.metrics.sums import Sums
+from decentral.problems.sides import beside, is_on_device, on_host, rows_at
 from decentral.state import Agents, Array
 from decentral.storage.records import Row
 
@@ -114,6 +117,12 @@ class Metrics:
         """Whether `take` needs a complete state, with no exchange in flight."""
         return bool(self._of_state)
 
+    @property
+    def reads_only_models(self) -> bool:
+        """Whether `take` only copies the models, and so need not wait for a device."""
+        reads_more = self.reads_state or self.statistics.size or TOLD.keys() & self.names
+        return not reads_more and self.shared.travel is Travel.SUM
+
     def lacking(self, state: Any) -> dict[str, str]:
         """Return the metrics that cannot be recorded for a method with this state, each with the reason."""
         reasons = {name: TOLD[name] for name in TOLD if getattr(state, name, None) is None}
@@ -180,7 +189,7 @@ class Metrics:
                 columns.pop("error_rate", None)
                 columns |= self._in_place_of_mean(x, columns)
             if self.compares_final and found.round == self.shared.last_round:
-                self._compare_final(mean[-1:], self.statistics.appended(x)[-1:])
+                self._compare_final(mean[-1:], with_statistics(x, self.statistics)[-1:])
         self._sums.finish()
         self.beyond = totals["beyond"]
         for name in TOLD:
@@ -200,12 +209,12 @@ class Metrics:
         return rows
 
     def models_of(self, index: int) -> Array:
-        """Return the models behind a row of the last flush, with their running statistics."""
-        x = self.snapshots.models(index)
+        """Return the models behind a row of the last flush, with their running statistics. They may be on a device."""
+        x = self.snapshots.stored(index)
         statistics = self.statistics.snapshot(index)
         if statistics is None:
             return x
-        return np.hstack((x, statistics))
+        return np.concatenate((x, beside(statistics, x)), axis=1)
 
     def _totals(self, snapshots: list[Snapshot], x: Array, limit: float) -> dict[str, Array]:
         """Return the columns (K,) of the snapshots' `sums` and "beyond". `Sums.finish` sums them over the ranks."""
@@ -254,7 +263,7 @@ class Metrics:
             means.setdefault("test_perplexity", np.exp(means["test_loss"]))
         if "loss" in columns:  # on all data, unlike loss_agents
             agents = self.hood.graph.n_agents
-            values = self.objective.at_models(self.statistics.appended(x), np.arange(len(x) * agents))
+            values = self.objective.at_models(with_statistics(x, self.statistics), np.arange(len(x) * agents))
             means["loss"], means["grad_norm_sq"] = values.reshape(2, len(x), agents).mean(axis=2)
             if self.objective.f_star is not None:
                 means["gap"] = means["loss"] - self.objective.f_star
@@ -279,7 +288,7 @@ class Metrics:
         if not functions:
             return {}
         values = np.zeros(len(functions))
-        if (models := self.hood.collect("agents", x)) is not None:
+        if (models := self.hood.collect("agents", on_host(x))) is not None:
             is_finite = np.isfinite(largest(models))
             values[:] = [
                 function(models.astype(np.float64)) if is_finite else np.nan for function in functions.values()
@@ -296,8 +305,10 @@ class Metrics:
             for i, row in enumerate(rows)
             if row["round"] % self.worst_every == 0 or row["round"] == self.shared.last_round
         ]
-        x = self.statistics.appended(x)
-        for name, values in self.objective.worst(x if len(due) == len(x) else x[due]).items():
+        x = with_statistics(x, self.statistics)
+        for name, values in self.objective.worst(
+            x if len(due) == len(x) else rows_at(x, np.array(due, np.int64))
+        ).items():
             for i, value in zip(due, values, strict=True):
                 if name in self.names:
                     rows[i][name] = float(value)
@@ -310,4 +321,6 @@ def spread_agents(agents: int, count: int) -> list[int]:
 
 def largest(x: Array) -> float:
     """The largest magnitude of an entry; NaN where there is one. Without a copy of x."""
+    if is_on_device(x):
+        x = on_host(np.stack((x.max(), x.min())))
     return max(float(x.max(initial=0.0)), -float(x.min(initial=0.0)))

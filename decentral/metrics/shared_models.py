@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -13,6 +13,7 @@ from decentral.metrics.running_statistics import RunningStatistics
 from decentral.metrics.snapshots import Snapshot, saves_memory
 from decentral.problems.base import Problem
 from decentral.problems.neural import masked_entries, restore_masked
+from decentral.problems.sides import is_on_device, on_host
 from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Mean:
-    """The mean models (K, d + s) of snapshots, with their s running statistics.
+    """The mean models (K, d + s) of snapshots, with their s running statistics. They may be on a device.
 
     Attributes:
         round: The round of the last of them.
@@ -44,7 +45,7 @@ class SharedModels:
         last_cycle: If the common model of that row is to get the agents' last steps, the compressor that sends them.
         travel: How the mean of the other rows travels.
         start: The value of `Averaging.start`.
-        mean: That of the last flush, if it had one snapshot, until `forget_mean`.
+        mean: That of the last flush, if it had one snapshot, on the host and until `forget_mean`.
     """
 
     problem: Problem
@@ -71,7 +72,7 @@ class SharedModels:
         if copy or sends_last_cycle or masked:
             common = common.copy()
         if sends_last_cycle:
-            self._averaging.refine(common, x, k, self.last_cycle)
+            self._averaging.refine(common, on_host(x), k, self.last_cycle)
         restore_masked(common, masked)  # The common model has the compressor's error in them.
         return common
 
@@ -80,7 +81,7 @@ class SharedModels:
         found = self._average(x, snapshots)
         restore_masked(found.models, masked_entries(self.problem, x[:, 0]))
         if len(snapshots) == 1:
-            self.mean = found
+            self.mean = replace(found, models=on_host(found.models))
         return found
 
     def final_mean(self, x: Agents, k: int) -> Array:
@@ -138,9 +139,18 @@ class SharedModels:
             models[:, self.problem.d :] = self.statistics.pooled()[-count:]
         return models
 
+    def _agree(self, x: Agents) -> bool:
+        """Return whether all agents have the same model. COLLECTIVE."""
+        if is_on_device(x) and self.hood.ranks == 1:
+            return bool(on_host((x == x[:1]).all()))
+        return self.hood._is_common(x)
+
     def _average(self, x: Array, snapshots: list[Snapshot]) -> Mean:
         k = snapshots[-1].round
         is_last = k == self.last_round
+        is_local = is_on_device(x) and self.hood.ranks == 1
+        if is_local and self.travel is Travel.SUM and not self.statistics.size and not self.saves_memory:
+            return Mean(x.sum(axis=1, dtype=np.float64) / self.hood.n, k, is_exact=False)
         models = self._new_means(len(x))
         parameters = models[:, : x.shape[2]]
         if self.travel is Travel.COMMON:
@@ -148,8 +158,8 @@ class SharedModels:
                 row[...] = snapshot.common
             return Mean(models, k, is_exact=False)
         if self.travel is Travel.SUM and not (self.saves_memory and is_last):
-            if self.saves_memory and self.hood._is_common(x[0]):
-                parameters[...] = x[:, 0]
+            if self.saves_memory and self._agree(x[0]):
+                parameters[...] = on_host(x[:, 0])
             else:
                 self._averaging.summed(x, parameters)
             return Mean(models, k, is_exact=False)

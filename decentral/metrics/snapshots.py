@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from decentral import kernels
 from decentral.kinds import kind_of
 from decentral.problems.base import Problem
+from decentral.problems.sides import on_host, rows_at
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
@@ -49,7 +51,7 @@ class Snapshot:
 
 
 class Snapshots:
-    """The pending snapshots of one rank, and those of the last flush.
+    """The pending snapshots of one rank, and those of the last flush. They stay on the side on which they are added.
 
     Attributes:
         capacity: The most pending snapshots. It does not depend on the number of ranks, so neither do the flushes.
@@ -66,11 +68,11 @@ class Snapshots:
         # A single large snapshot is not copied, so the caller flushes before the next round.
         self._uncopied: Agents = np.empty((hood.n, 0))
         self._copies: Array | None = None
-        if self.capacity > 1:
-            self._copies = np.empty((self.capacity, hood.n, d))
 
     def add(self, snapshot: Snapshot, x: Agents) -> None:
         """Store an iterate. If `full` is then true, call `flush` before the next round."""
+        if self._copies is None and self.capacity > 1:
+            self._copies = kernels.namespace(x).empty((self.capacity, *x.shape), np.float64)
         if self._copies is None:
             self._uncopied = x
         else:
@@ -86,8 +88,8 @@ class Snapshots:
     def drop(self, rounds: Collection[int]) -> None:
         """Remove the pending snapshots of these rounds. They must have no running statistics."""
         kept = [index for index, snapshot in enumerate(self.pending) if snapshot.round not in rounds]
-        if self._copies is not None and len(kept) < len(self.pending):
-            self._copies[: len(kept)] = self._copies[kept]
+        if self._copies is not None and 0 < len(kept) < len(self.pending):
+            self._copies[: len(kept)] = rows_at(self._copies, np.array(kept)).copy()
         self.pending = [self.pending[index] for index in kept]
 
     def flush(self) -> Array:
@@ -107,7 +109,11 @@ class Snapshots:
         return len(self.flushed) - 1
 
     def models(self, index: int) -> Agents:
-        """The iterate behind row `index` of the last flush."""
+        """The iterate behind row `index` of the last flush, on the host."""
+        return on_host(self.stored(index))  # type: ignore[no-any-return]
+
+    def stored(self, index: int) -> Agents:
+        """Like `models`, on the side of the snapshots."""
         if self._copies is None:
             return self._uncopied
         return self._copies[index]

@@ -47,6 +47,7 @@ from decentral.networks.losses import cross_entropy, mse, soft_cross_entropy
 from decentral.networks.tensors import import_torch, is_on_gpu, layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData, samples_of, sizes_of
 from decentral.problems.neural import NeuralProblem
+from decentral.problems.sides import is_on_device, on_host, rows_at
 from decentral.random import Key, minibatches, sample_batches
 from decentral.registry.seeding import call_seeded, torch_seeded
 from decentral.registry.sources import is_reference
@@ -222,7 +223,7 @@ class TorchModule(NeuralProblem):
         moved.module = moved.model.module
         moved.loss = moved.model.loss
         moved._try_vmap()
-        self._metrics_model = moved.model
+        self._metrics_model = moved._metrics_model = moved.model
         return moved
 
     def _samples_held(self) -> int:
@@ -231,12 +232,12 @@ class TorchModule(NeuralProblem):
     def some(self, who: Array) -> TorchModule:
         """Return the problem of the local agents in the mask `who`. It shares the module, which is not checked again."""
         subset = copy(self)
-        selected = np.repeat(who, self.sizes)
-        subset.X = self.X[selected]
-        subset.y = self.y[selected]
+        selected = np.flatnonzero(np.repeat(who, self.sizes))
+        subset.X = rows_at(self.X, selected)
+        subset.y = rows_at(self.y, selected)
         subset.sizes = self.sizes[who]
         subset.n = int(who.sum())
-        subset.ptr = np.append(0, np.cumsum(subset.sizes))
+        subset.ptr = self.give(np.append(0, np.cumsum(subset.sizes)))
         subset._groups = list(subset._equal_sizes())
         subset._wrap_data()
         return subset
@@ -245,7 +246,7 @@ class TorchModule(NeuralProblem):
         whole = copy(self)
         whole.n = 1
         whole.sizes = self.sizes.sum(keepdims=True)
-        whole.ptr = self.ptr[[0, -1]]
+        whole.ptr = self.give(np.append(0, whole.sizes))
         whole._groups = list(whole._equal_sizes())
         whole._wrap_data()
         return [whole]
@@ -262,12 +263,13 @@ class TorchModule(NeuralProblem):
         A group is limited to the number of samples that can be processed at once.
         """
         most = 0 if self.training_mode else self.model.max_samples  # Batch statistics must not mix agents.
+        ptr = on_host(self.ptr)
         first = 0
         while first < self.n:
             size, last = int(self.sizes[first]), first + 1
             while last < self.n and self.sizes[last] == size and (last + 1 - first) * size <= most:
                 last += 1
-            yield slice(first, last), slice(int(self.ptr[first]), int(self.ptr[last])), size
+            yield slice(first, last), slice(int(ptr[first]), int(ptr[last])), size
             first = last
 
     def _add_regularizer(self, gradients: Agents, x: Agents) -> None:
@@ -449,13 +451,20 @@ class TorchModule(NeuralProblem):
 
     def _weights(self, point: Array, model: ArrayModel) -> Weights:
         """Split a point for a model. It is copied only to change its type or device."""
+        if is_on_device(point):
+            return model.weights(tensor_of(point.astype(self._dtype, copy=False)))
         return model.weights(tensor_of(np.require(point, self._dtype, ["C", "W"])).to(model.device))
+
+    @property
+    def _batch(self) -> int:
+        """The samples of one call in an evaluation. A loss that is no plain mean depends on them, so it keeps the CPU's."""
+        return self.model.max_samples if self._is_plain_mean else self._cpu_batch
 
     def _loss_terms(self, weights: Weights, model: ArrayModel) -> Iterator[Tensor]:
         """Yield terms that add up to the sum of the local agents' mean losses."""
         for _, samples, size in self._groups:
-            for a in range(samples.start, samples.stop, self.model.max_samples):
-                part = slice(a, min(a + self.model.max_samples, samples.stop))
+            for a in range(samples.start, samples.stop, self._batch):
+                part = slice(a, min(a + self._batch, samples.stop))
                 X, y = (t[part].to(model.device) for t in (self._X, self._y))
                 yield model.mean_loss(weights, X, y) * ((part.stop - a) / size)
 
@@ -463,15 +472,18 @@ class TorchModule(NeuralProblem):
         if not self.l2:
             return np.zeros(len(points))
         parameters = points[:, : self.d]
-        return 0.5 * self.n * self.l2 * np.einsum("kd,kd->k", parameters, parameters, dtype=np.float64)
+        if is_on_device(points):
+            squares: Array = on_host(np.square(parameters).sum(axis=1, dtype=np.float64))
+        else:
+            squares = np.einsum("kd,kd->k", parameters, parameters, dtype=np.float64)
+        return 0.5 * self.n * self.l2 * squares
 
     def loss_sums(self, points: Array) -> Array:
         model = self._metrics_model
         losses = self._penalties(points)
         with model.evaluating():
             for k, point in enumerate(points):
-                for term in self._loss_terms(self._weights(point, model), model):
-                    losses[k] += term.item()
+                losses[k] = _added(losses[k], list(self._loss_terms(self._weights(point, model), model)))
         return losses
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
@@ -480,9 +492,11 @@ class TorchModule(NeuralProblem):
         gradients = self.n * self.l2 * points[:, : self.d]
         for k, point in enumerate(points):
             weights = self._weights(point, self.model).tracked()
+            terms = []
             for term in self._loss_terms(weights, self.model):
                 self.model.backward(term, weights.parameters, tensor_of(gradients[k]), 1.0)
-                losses[k] += term.item()
+                terms.append(term.detach())
+            losses[k] = _added(losses[k], terms)
         if self._may_branch:
             losses = self.loss_sums(points)
         return losses, gradients
@@ -491,13 +505,15 @@ class TorchModule(NeuralProblem):
         assert self.readout is not None
         model = self._metrics_model
         wrong = np.empty((len(points), len(self.y)))
+        batches = list(zip(self._X.split(self._batch), self._y.split(self._batch), strict=True))
         with model.evaluating():
             for k, point in enumerate(points):
                 weights = self._weights(point, model)
-                for a in range(0, len(self.y), self.model.max_samples):
-                    part = slice(a, a + self.model.max_samples)
-                    X, y = (t[part].to(model.device) for t in (self._X, self._y))
-                    wrong[k, part] = self.readout.errors(model.outputs(weights, X), y).cpu().numpy()
+                errors = [
+                    self.readout.errors(model.outputs(weights, X.to(model.device)), y.to(model.device))
+                    for X, y in batches
+                ]
+                wrong[k] = import_torch().cat(errors).cpu().numpy()
         return wrong @ np.repeat(1.0 / self.sizes, self.sizes)
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
@@ -510,13 +526,13 @@ class TorchModule(NeuralProblem):
         with model.evaluating():
             for k, point in enumerate(points):
                 weights = self._weights(point, model)
-                for inputs, b in zip(
-                    samples.split(self.model.max_samples), targets.split(self.model.max_samples), strict=True
-                ):
+                losses, errors = [], []
+                for inputs, b in zip(samples.split(self._batch), targets.split(self._batch), strict=True):
                     outputs = model.outputs(weights, inputs)
-                    totals[k, 0] += model.loss(outputs, b).item() * len(b)
+                    losses.append(model.loss(outputs, b).double() * len(b))
                     if self.readout:
-                        totals[k, 1] += self.readout.errors(outputs, b).mean().item() * len(b)
+                        errors.append(self.readout.errors(outputs, b).mean().double() * len(b))
+                totals[k] = _added(0.0, losses), _added(0.0, errors)
         return totals
 
     def outputs(self, x: Agents, X: Array) -> Array:
@@ -565,6 +581,7 @@ class TorchModule(NeuralProblem):
         self._is_plain_mean = found.is_plain_mean
         self.model.bytes_per_sample = found.bytes_per_sample
         self.model.max_samples = min(self._samples_held(), max(CACHED // found.bytes_per_sample, FULL_SPEED))
+        self._cpu_batch = self.model.max_samples
         self._may_branch = checks.may_branch(self.model)
         evaluated = checks.evaluation_outputs(self.model, self._X[:3], y, found.outputs)
         if self.classes:
@@ -577,6 +594,13 @@ class TorchModule(NeuralProblem):
 
     def _try_vmap(self) -> None:
         self.model.try_vmap(self._X[:3], self._y[:3], agents=1 if self.n == 1 and self.d >= LARGE else 2)
+
+
+def _added(start: float, terms: list[Tensor]) -> float:
+    """Add scalar tensors to a number, in order. A device is awaited only once they are all queued."""
+    for term in terms:
+        start += term.item()
+    return start
 
 
 def _random_words(key: Key, batches: list[Array]) -> Array:

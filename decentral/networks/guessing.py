@@ -17,6 +17,8 @@ from decentral.errors import ProblemError
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.task_problem import TaskProblem
 from decentral.networks.tensors import import_torch
+from decentral.problems.on_device import OnDevice
+from decentral.problems.sides import beside, on_host, rows_at
 from decentral.state import Array
 
 SAMPLES = 128
@@ -39,22 +41,23 @@ def count_batches(problem: Any, model: Array) -> list[int]:
         with problem.holding(model):
             for i in range(problem.n):
                 pairs += _losses_of_task(problem, i)
-    elif isinstance(problem, TorchModule):
-        for i in range(problem.n):
-            pairs += _losses_of_arrays(problem, i, model)
+    elif isinstance(problem, TorchModule | OnDevice):
+        for own in problem.slices():
+            pairs += _losses_of_arrays(problem, own, model)
     changes = [abs(swapped / own - 1) for own, swapped in pairs if own and math.isfinite(swapped - own)]
     return [len(changes), sum(change < CLEAR_CHANGE for change in changes)]
 
 
-def _losses_of_arrays(problem: TorchModule, i: int, model: Array) -> list[Losses]:
-    rows = problem.ptr[i] + np.random.default_rng(0).permutation(problem.sizes[i])[:SAMPLES]
+def _losses_of_arrays(problem: Any, own: slice, model: Array) -> list[Losses]:
+    rows = own.start + np.random.default_rng(0).permutation(own.stop - own.start)[:SAMPLES]
+    point = beside(model[None], problem.X)
     pairs = []
     for batch in np.array_split(rows, math.ceil(len(rows) / ARRAY_BATCH)):
-        X, y = problem.X[batch], problem.y[batch]
+        X, y = rows_at(problem.X, batch), on_host(rows_at(problem.y, batch))
         if (y != y[0]).any():
-            own = problem.judge(model[None], X, y)[0, 0]
-            swapped = problem.judge(model[None], X, np.roll(y, 1, axis=0))[0, 0]
-            pairs.append((float(own), float(swapped)))
+            loss = on_host(problem.judge(point, X, y))[0, 0]
+            swapped = on_host(problem.judge(point, X, np.roll(y, 1, axis=0)))[0, 0]
+            pairs.append((float(loss), float(swapped)))
     return pairs
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -18,8 +18,15 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import common_data, feature_scales, objective, preconditioning, sites, weights
 from decentral.preparation.reading import Reading
 from decentral.problems import AUTO, PRECONDITION, Problem
+from decentral.problems.coordinates import Coordinates, DeviceCoordinates
 from decentral.problems.pooled import can_pool
 from decentral.state import Array
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
+
+LARGE_DATA = 1 << 20
+"""A device takes part in the set-up if the samples have at least this many entries."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +59,7 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, readin
         problem = ranks.together(lambda: without_data(e, own, graph.n_agents + len(e.gone), source))
         losses = Losses(None, problem, e.problem)
     else:
-        losses = _on_data(e, weights.normalized(e, data, own, ranks), own, ranks, reading)
+        losses = _on_data(e, weights.normalized(e, data, own, ranks), own, ranks, reading, hood.device)
     problem = losses.problem
     if e.weights_by_samples and can_weight and can_pool(problem):
         samples = hood.sum(np.array([float(problem.sizes.sum())]))[0]
@@ -63,7 +70,11 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, readin
     return losses
 
 
-def _on_data(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Reading) -> Losses:
+def is_large(data: Data | None) -> bool:
+    return data is not None and data.rows * data.dataset.X.shape[1] >= LARGE_DATA
+
+
+def _on_data(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Reading, device: Device | None) -> Losses:
     """Return the losses on these data, in the coordinates that problem.precondition chooses. COLLECTIVE."""
     e = objective.with_l2(e, data, ranks)
     if problems.is_linear(e.problem["name"]):
@@ -73,7 +84,11 @@ def _on_data(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readi
         e = objective.with_problem(e, e.problem | {PRECONDITION: is_preconditioned})
     if is_preconditioned:
         data = preconditioning.applied(e, data, own, ranks, reading)
-    problem = ranks.together(lambda: data.problem(e, own))
+    source = data
+    coordinates = data.coordinates
+    if device is not None and isinstance(coordinates, Coordinates) and coordinates.is_rotated and is_large(data):
+        source = replace(data, coordinates=DeviceCoordinates(coordinates, device))
+    problem = ranks.together(lambda: source.problem(e, own))
     if is_preconditioned:
         return Losses(data, problem, e.problem)
     warnings = feature_scales.warnings(data, problem, ranks, problems.can_precondition(e.problem))

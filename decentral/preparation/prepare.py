@@ -52,10 +52,11 @@ from decentral.preparation import (
 )
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.graph_migration import StoredGraph
-from decentral.preparation.losses import Losses, of_rank
+from decentral.preparation.losses import Losses, is_large, of_rank
 from decentral.preparation.reading import Reading
 from decentral.preparation.starting_points import starting_points, unify_start
 from decentral.problems import Problem
+from decentral.problems.on_device import evaluated
 from decentral.problems.pooled import with_mean_size
 from decentral.problems.reference import is_unique, optimum
 from decentral.state import Array
@@ -250,9 +251,12 @@ def load_problem(
         unify_start(e, problem, ranks)
         checks.check_problem(e, method, problem, local.data, hood)
 
+        on_device = _on_device(problem, hood, ranks)
+
         # What is known about the optimum.
+        solved = evaluated(problem, on_device) if is_large(local.data) else problem
         cache.inherit()
-        curvatures = cache.once("constants", lambda: _curvatures(problem, ranks))
+        curvatures = cache.once("constants", lambda: _curvatures(solved, ranks))
         if by_smoothness(estimator):
             curvatures = *curvatures[:2], tickets_of(problem).smoothness
         constants: dict[str, Any] = _constants(curvatures, method, problem, hood)
@@ -261,7 +265,7 @@ def load_problem(
             log.warning(warning)
         f_star = None
         if with_optimum and _needs_f_star(e, problem):
-            f_star = cache.once("f_star", lambda: _f_star(e, local.data, problem, hood, constants["mu"]))
+            f_star = cache.once("f_star", lambda: _f_star(e, local.data, solved, hood, constants["mu"]))
         _drop_unfit_data(cache, e, local.data)
 
         sizes = np.zeros(graph.n_agents, np.int64)
@@ -278,7 +282,7 @@ def load_problem(
             log.warning(bias)
         if checkpoint is None and getattr(site_batches.with_largest_batch(estimator), "batch", 0) == 1:
             ranks.together(problem.refuse_single_samples)
-        oracle = _oracle(e, problem, estimator, hood, ranks)
+        oracle = _oracle(e, on_device, estimator, hood, ranks)
         schedule = None if e.schedule.is_constant else e.schedule
         setup = Setup(
             method,
@@ -395,13 +399,18 @@ def _needs_f_star(e: Experiment, problem: Problem) -> bool:
     return problem.convex and has_value and any(gap in e.metrics for gap in GAPS)
 
 
-def _oracle(e: Experiment, problem: Problem, estimator: Any, hood: Neighborhood, ranks: Ranks) -> Oracle:
-    """Return the source of this rank's gradients, on its device. COLLECTIVE."""
+def _on_device(problem: Problem, hood: Neighborhood, ranks: Ranks) -> Problem:
+    """Return the problem on this rank's device. COLLECTIVE."""
     device = hood.device
-    on_device = problem
-    if device is not None:
-        on_device = ranks.together(lambda: problem.to_device(device))
-    oracle = ranks.together(lambda: Oracle(on_device, estimator, hood.agents, e.draws))
+    if device is None:
+        return problem
+    moved: Problem = ranks.together(lambda: problem.to_device(device))
+    return moved
+
+
+def _oracle(e: Experiment, problem: Problem, estimator: Any, hood: Neighborhood, ranks: Ranks) -> Oracle:
+    """Return the source of this rank's gradients, given the problem on its device. COLLECTIVE."""
+    oracle = ranks.together(lambda: Oracle(problem, estimator, hood.agents, e.draws))
     if not problem.makes_data and not site_batches.has_site_batches(estimator):
         _note_small_agents(getattr(estimator, "batch", 0), problem, hood)
     return oracle
@@ -487,8 +496,9 @@ def _constants(curvatures: Iterable[Array], method: Any, problem: Problem, hood:
 def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborhood, mu: float) -> float:
     """Compute the optimal value F*. The gradient tolerance aims at an error of 1e-17, by F(x) − F* ≤ ‖∇F(x)‖²/2μ. COLLECTIVE."""
     start = None
-    # A start from a subsample halves the time. That of a site might be a single row.
-    if data is not None and not _is_private(data) and data.rows >= OVERDETERMINED * problem.d:
+    # On the CPU, a start from a subsample halves the time. That of a site might be a single row.
+    is_on_cpu = getattr(problem, "device", None) is None
+    if is_on_cpu and data is not None and not _is_private(data) and data.rows >= OVERDETERMINED * problem.d:
         subsample = data.problem(e, hood.graph.ids[hood.agents], 8)
         start, _ = optimum(with_mean_size(subsample, problem, 8), hood, 1e-2)
     tolerance = max(1e-13, (2e-17 * max(mu, 0.0)) ** 0.5)
@@ -502,8 +512,9 @@ def _is_private(data: Data | None) -> bool:
 def _minimizer(setup: Setup, cache: Cache, facts: Facts) -> tuple[Array, list[str]]:
     """Return the minimizer, and a warning if there may be others. COLLECTIVE."""
     is_private = _is_private(setup.data)
-    x_star = cache.once("x_star", lambda: optimum(setup.problem, setup.hood, is_private=is_private)[0])
-    if is_unique(setup.problem, setup.hood, x_star, facts.mu, facts.L, is_private):
+    problem = setup.evaluated_problem if is_large(setup.data) else setup.problem
+    x_star = cache.once("x_star", lambda: optimum(problem, setup.hood, is_private=is_private)[0])
+    if is_unique(problem, setup.hood, x_star, facts.mu, facts.L, is_private):
         return x_star, []
     return x_star, [
         "the minimizer x* may not be unique, or may not exist. distance_sq is the distance to the point that the "

@@ -25,8 +25,9 @@ FEW_AGENTS = 128
 def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     """Return the metrics of an attempt."""
     last_round = setup.first + setup.resolved.rounds
+    evaluated = setup.evaluated_problem
     if setup.data:
-        evaluator = setup.data.evaluator(e, setup.problem, setup.hood)
+        evaluator = setup.data.evaluator(e, evaluated, setup.hood)
     else:
         evaluator = e.kind.evaluator(setup.problem, setup.hood, ranks)
     mapping_step = 1.0
@@ -40,7 +41,7 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
         last_cycle = compressor_of(setup.method) if setup.graph.n_arcs else PLAIN
     travel = Travel.of(setup.method, e.kind.is_task, setup.problem.d)
     return Metrics(
-        Objective(setup.problem, setup.hood, setup.f_star, setup.x_star, mapping_step),
+        Objective(setup.problem, setup.hood, setup.f_star, setup.x_star, mapping_step, evaluated),
         SharedModels(
             setup.problem, setup.hood, last_round=last_round, last_cycle=last_cycle, travel=travel, start=start
         ),

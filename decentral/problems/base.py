@@ -6,7 +6,7 @@ F(x) = (1/N) Σ_i f_i(x),    f_i(x) = (1/m_i) Σ_h f_ih(x),    f_ih(x) = φ_h(x)
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 import numpy as np
 from msgspec import Struct
 
+from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Agents, Array
@@ -150,9 +151,16 @@ class Problem(Protocol):
 
     def merged(self) -> list[Any]:
         """Return problems of one agent each that together have all local samples. They should not copy the samples."""
-        return [dataclasses.replace(self, ptr=self.ptr[[0, -1]])]  # type: ignore[type-var]
+        if self.device is None:
+            return [dataclasses.replace(self, ptr=self.ptr[[0, -1]])]  # type: ignore[type-var]
+        whole = copy(self)  # It only evaluates shared points.
+        whole.n = 1
+        whole.sizes = self.sizes.sum(keepdims=True)
+        whole._shares = None
+        return [whole]
 
     _counts: Array | None = None
+    _shares: Array | None = None
     empty: Callable[..., Array] = staticmethod(np.empty)
     """Allocates an array on the device of the samples."""
 
@@ -325,6 +333,21 @@ def weighted(problem: Any, values: Array, at: Any = slice(None)) -> Array:
         weights = weights[..., None]
     product: Array = values * weights
     return product
+
+
+def shares_of(problem: Any, dtype: Any) -> Array:
+    """Return the weight of each sample in its agent's loss, shape (S,). A device keeps them."""
+    shares: Array | None = problem._shares
+    if shares is None:
+        shares = weighted(problem, np.repeat(1.0 / problem.sizes, problem.sizes).astype(dtype, copy=False))
+        if problem.device is not None:
+            shares = problem._shares = problem.give(shares)
+    return shares
+
+
+def in_parallel[P, T](problem: Problem, work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
+    """Return `kernels.each` on the CPU. A device is selected only in the calling thread."""
+    return kernels.each(work, parts) if problem.device is None else map(work, parts)
 
 
 def rows_of(problem: Any, index: Array | None) -> Any:

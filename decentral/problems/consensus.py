@@ -78,6 +78,9 @@ class Consensus(Problem):
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         return np.zeros(len(points)), np.zeros_like(points)
 
+    def _own_losses(self, x: Agents) -> Array:
+        return np.zeros(len(x))
+
     def hessian(self, point: Array) -> Array:
         return np.zeros((self.d, self.d))
 

@@ -22,6 +22,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.problems.sides import beside
 from decentral.state import Array
 
 MOST_ROTATED = 2048
@@ -122,6 +123,20 @@ class Coordinates:
         weights = models.reshape(-1, len(self.center)).astype(np.float64)
         weights[:, -1] += weights @ self.center
         return _times(weights, self.inverse.T).reshape(models.shape)
+
+
+class DeviceCoordinates(Coordinates):
+    """Coordinates whose `samples` are rotated on a device.
+
+    The CPU finds them, because other rounding errors could turn their axes, and so change the rounds of a run.
+    """
+
+    def __init__(self, coordinates: Coordinates, device: Any):
+        super().__init__(**coordinates.arrays())
+        self._moved = Coordinates(**{name: device.give(array) for name, array in coordinates.arrays().items()})
+
+    def samples(self, X: Array) -> Array:
+        return beside(self._moved.samples(beside(X, self._moved.basis)), X)
 
 
 def assumed_curvature(loss: Any) -> float:

@@ -10,19 +10,22 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from numbers import Real
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
 from decentral import kernels
 from decentral.errors import ConfigError, ProblemError, listed
 from decentral.kernels.csr import squared_norms
+from decentral.problems import sides, tiles
 from decentral.problems.base import (
     Problem,
     eigenvalues,
+    in_parallel,
     largest_eigenvalue,
     rows_of,
     samples_of,
+    shares_of,
     sizes_of,
     softmax,
     weighted,
@@ -31,6 +34,7 @@ from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.expansion import Expansion
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
+from decentral.problems.sides import column_sums, row_dots
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -85,7 +89,7 @@ class LinearModel(Problem):
         self.X, self.y = np.ascontiguousarray(self.X), np.ascontiguousarray(self.y, dtype=self.X.dtype)
         self.n, self.d = len(self.ptr) - 1, self.X.shape[1]
         self.sizes = sizes_of(self.ptr, self.l2)
-        self._stacked: Array | None = None  # On a GPU, X as (n, samples, d) if all agents have equally many.
+        self._tiles: Any = None  # only on a GPU
         self._device_samples: DeviceSamples | None = None
         in_kernels = {Logistic.derivative: True, LeastSquares.derivative: False}
         self._logistic = in_kernels.get(type(self).derivative)  # None if the kernels do not implement φ'.
@@ -135,8 +139,9 @@ class LinearModel(Problem):
         moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
         if self.l2_by_feature is not None:
             moved.l2_by_feature = device.give(self.l2_by_feature.astype(self.X.dtype))
-        if (self.sizes == self.sizes[0]).all():  # Otherwise each agent needs its own product.
-            moved._stacked = moved.X.reshape(self.n, -1, self.d)
+        moved._tiles = tiles.Tiles(moved.X, self.sizes)
+        if is_built_in(self) and type(self) is not LeastSquares:  # That also needs the smallest eigenvalues.
+            del moved.constants
         if is_built_in(self) and self._logistic is not None:
             loss = Loss.SQUARES
             if self._logistic:
@@ -224,10 +229,10 @@ class LinearModel(Problem):
             kernels.c.glm_combine(X, self.ptr, index, coefficients.reshape(-1), out, places)
         elif index is not None:
             return np.matmul(coefficients[:, None, :], self.X[samples_of(self.ptr, index)])[:, 0]
-        elif self._stacked is not None:
-            return np.matmul(coefficients.reshape(self.n, 1, -1), self._stacked)[:, 0]
+        elif self.device is not None:
+            return self._tiles.combined(coefficients[:, None])  # type: ignore[no-any-return]
         else:
-            for row, samples in enumerate(self.slices()):  # without `out`, which CuPy 13 refuses for vectors
+            for row, samples in enumerate(self.slices()):
                 out[row] = np.matmul(coefficients[samples], self.X[samples])
         return out
 
@@ -235,8 +240,8 @@ class LinearModel(Problem):
         """Return the products a_h·x_i without a kernel, shape (S,) for all samples or (n, B) for a batch."""
         if index is not None:
             return np.matmul(self.X[samples_of(self.ptr, index)], x[:, :, None])[:, :, 0]
-        if self._stacked is not None:
-            return np.matmul(self._stacked, x[:, :, None]).reshape(-1)
+        if self.device is not None:
+            return self._tiles.products(x[:, None])[:, 0]  # type: ignore[no-any-return]
         out = self.empty((len(self.X),), x.dtype)
         for row, samples in enumerate(self.slices()):
             own, model = self.X[samples], x[row]
@@ -249,12 +254,17 @@ class LinearModel(Problem):
 
     def penalty(self, points: Array) -> Array:
         if self.l2_by_feature is not None:
-            return 0.5 * np.einsum("kd,kd->k", points, ridge_gradient(self, points))
+            return 0.5 * row_dots(points, ridge_gradient(self, points))
         points = penalized(self, points)
-        return 0.5 * self.l2 * np.einsum("kd,kd->k", points, points)
+        return 0.5 * self.l2 * row_dots(points, points)
 
     def _sample_weights(self) -> Samples:
-        return weighted(self, np.repeat(1.0 / self.sizes, self.sizes).astype(self.X.dtype))
+        return shares_of(self, self.X.dtype)
+
+    def _own_losses(self, x: Agents) -> Array:
+        """Return f_i(x_i) of each agent on a device, shape (n,)."""
+        losses = self._sample_weights() * self.loss(self._products(x, None), self.y)
+        return self._tiles.sums(losses) + self.penalty(x)  # type: ignore[no-any-return]
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         weights, K = self._sample_weights(), len(points)
@@ -273,18 +283,22 @@ class LinearModel(Problem):
             X, b, w = self.X[part], self.y[part, None], weights[part, None]
             loss, slope = self.both(X @ points.T, b)
             slope *= w
+            if self.device is not None:
+                return weights[part] @ loss, slope.T @ X
             loss *= w
             return loss.sum(axis=0), slope.T @ X  # The rounding of w @ loss would depend on the number of points.
 
         losses = self.n * self.penalty(points)
         gradients = np.zeros_like(points) + self.n * self.regularizer(points)
-        for loss, gradient in kernels.each(of_part, self._parts()):
+        for loss, gradient in in_parallel(self, of_part, self._parts(K)):
             losses += loss
             gradients += gradient
         return losses, gradients
 
-    def _parts(self) -> list[slice]:
+    def _parts(self, points: int = 1) -> list[slice]:
         step = max(ROWS, PART // self.d)
+        if self.device is not None:
+            step = max(1, sides.DEVICE_BLOCK // max(self.d, points))
         return [slice(a, a + step) for a in range(0, len(self.X), step)]
 
     def _logits(self, points: Array) -> Array:
@@ -293,8 +307,9 @@ class LinearModel(Problem):
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
         t, b = X @ points.T, y[:, None]
-        wrong = misclassified(t, b).sum(axis=0) if self.targets == "signs" else np.zeros(len(points))
-        return np.stack((self.loss(t, b).sum(axis=0), wrong), axis=1)
+        losses = column_sums(self.loss(t, b))
+        wrong = column_sums(misclassified(t, b)) if self.targets == "signs" else np.zeros_like(losses, dtype=np.float64)
+        return np.stack((losses, wrong), axis=1)
 
     def hessian(self, point: Array) -> Array:
         weights = self._sample_weights()
@@ -302,18 +317,21 @@ class LinearModel(Problem):
         def of_part(part: slice) -> Array:
             return self._weighted_gram(part, weights[part] * self.curvature(self.X[part] @ point, self.y[part]))
 
-        return sum(kernels.each(of_part, self._parts()), self.n * self.penalty_hessian(point))
+        return sum(in_parallel(self, of_part, self._parts()), self.n * self.penalty_hessian(point))
 
     def penalty_hessian(self, point: Array) -> Array:
-        return ridge_gradient(self, np.eye(self.d, dtype=self.X.dtype))
+        return ridge_gradient(self, self.give(np.eye(self.d, dtype=self.X.dtype)))
 
     def outputs(self, x: Agents, X: Array) -> Array:
         return np.matmul(X, x[:, :, None])
 
     def constants(self) -> tuple[Array, Array, Array]:
-        grams = [self._gram(s) for s in self.slices()]
-        smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
-        single = np.maximum.reduceat(self.sample_smoothness(), self.ptr[:-1]) + self.l2
+        if self.device is None:
+            largest = np.array([largest_eigenvalue(self._gram(s)) for s in self.slices()])
+        else:
+            largest = tiles.largest_eigenvalues(self.X, self.slices())
+        smooth = self.largest_curvature * largest + self.l2
+        single = np.maximum.reduceat(self.sample_smoothness(), sides.on_host(self.ptr)[:-1]) + self.l2
         return smooth, np.full(self.n, convexity_of_ridge(self)), single
 
     def _gram(self, samples: slice) -> Array:
@@ -336,7 +354,7 @@ class LinearModel(Problem):
             )
             return gram
         A = self.X[samples]
-        if weights.dtype != A.dtype or (weights != 1).any():  # This copies the samples.
+        if self.device is not None or weights.dtype != A.dtype or (weights != 1).any():  # This copies the samples.
             A = np.sqrt(weights)[:, None] * A
         return A.T @ A  # BLAS needs half the work for a symmetric product.
 

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from decentral import kernels
 from decentral.kernels.csr import is_sparse
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems import leader
+from decentral.problems import leader, sides
 from decentral.problems.coordinates import FLAT, LEAST_BLOCK, Coordinates, assumed_curvature
 from decentral.problems.expansion import Expansion
+from decentral.problems.sides import beside, on_host
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
 from decentral.state import Array
 
@@ -44,6 +46,8 @@ class Block(NamedTuple):
 class Sums:
     """The passes over the samples. The public methods are COLLECTIVE, and all but `gradient` refer to its last model.
 
+    The samples may be on a device. Models and results are on the host.
+
     Args:
         problem: It has the loss, as its method `expansion`.
         adds_intercept: Whether the last feature is a column of ones that the samples lack.
@@ -55,7 +59,9 @@ class Sums:
         self.ranks = ranks
         self.columns = samples.X.shape[1]
         self.blocks = _blocks(samples)
-        own_weight = len(samples.y) if samples.weights is None else samples.weights.sum()
+        self._targets = samples.y
+        self._arrays = kernels.namespace(samples.y)
+        own_weight = len(samples.y) if samples.weights is None else on_host(samples.weights.sum())
         self.total_weight, squares = ranks.sum(np.array([own_weight, _target_squares(samples)], np.float64))
         self.is_curved = problem.targets != "numbers"
         self.unit = 1.0
@@ -67,7 +73,7 @@ class Sums:
 
     def gradient(self, model: Array) -> Array:
         """Return the gradient of the mean loss."""
-        self._model = model
+        model = self._model = beside(model, self._targets)
         self._expansions = []
         total = np.zeros_like(model)
         for block in self.blocks:
@@ -77,6 +83,7 @@ class Sums:
         return self._mean(total)
 
     def hessian_times(self, direction: Array) -> Array:
+        direction = beside(direction, self._targets)
         total = np.zeros_like(direction)
         for block, expansion in zip(self.blocks, self._expansions, strict=True):
             self._add(total, block.weighted(expansion.change(self._scores(direction, block))), block.X)
@@ -87,16 +94,17 @@ class Sums:
 
         c is the curvature of a sample in each output, and 1 in the last row.
         """
-        total = np.zeros((2, len(model) + 1, model.shape[1]))
+        total = self._arrays.zeros((2, len(model) + 1, model.shape[1]), np.float64)
         for block, expansion in zip(self.blocks, self._expansions, strict=True):
-            self._add_moments(total, np.column_stack([expansion.curvatures(), np.ones(len(block.y))]), block)
+            factors = np.column_stack([expansion.curvatures(), self._arrays.ones(len(block.y))])
+            self._add_moments(total, factors, block)
         return self._mean(total)
 
     def column_moments(self) -> Array:
         """Return the means of the columns and of their squares, shape (2, columns). They need no model."""
-        total = np.zeros((2, 1, self.columns))
+        total = self._arrays.zeros((2, 1, self.columns), np.float64)
         for block in self.blocks:
-            self._add_moments(total, np.ones((len(block.y), 1)), block)
+            self._add_moments(total, self._arrays.ones((len(block.y), 1)), block)
         return self._mean(total)[:, 0]
 
     def _add_moments(self, total: Array, factors: Array, block: Block) -> None:
@@ -109,12 +117,13 @@ class Sums:
         """Return the largest relative change of a score by a step, and the largest change of unsaturated log-odds."""
         of_ranks = np.zeros((self.ranks.size, 2))
         own = of_ranks[self.ranks.rank]
+        step = beside(step, self._targets)
         for block in self.blocks:
             changes = self._magnitudes(step, block)
             scores = self._magnitudes(self._model, block)
-            own[0] = np.maximum(own[0], (changes / np.maximum(scores, self.unit)).max(initial=0))
+            own[0] = np.maximum(own[0], _largest(changes / np.maximum(scores, self.unit)))
             if self.is_curved:
-                own[1] = np.maximum(own[1], (changes * (scores < SATURATED)).max(initial=0))
+                own[1] = np.maximum(own[1], _largest(changes * (scores < SATURATED)))
         largest: Array = self.ranks.sum(of_ranks).max(axis=0)
         return largest
 
@@ -123,12 +132,12 @@ class Sums:
         scores = self._scores(model, block)
         if len(model) > 1:
             scores -= np.take_along_axis(scores, block.y[:, None], axis=1)
-        if block.weights is not None:
+        if block.weights is not None and not sides.is_on_device(scores):  # A device has no weight of zero.
             scores = scores[block.weights > 0]
         return np.abs(scores, out=scores)
 
     def _scores(self, model: Array, block: Block) -> Array:
-        scores = np.asfortranarray(block.X @ model[:, : self.columns].T)
+        scores: Array = self._arrays.asfortranarray(block.X @ model[:, : self.columns].T)
         if self.adds_intercept:
             scores += model[:, -1]
         return scores
@@ -139,14 +148,20 @@ class Sums:
             total[:, -1] += factors.sum(axis=0)
 
     def _mean(self, own: Array) -> Array:
-        mean: Array = self.ranks.sum(own) / self.total_weight
+        mean: Array = self.ranks.sum(on_host(own)) / self.total_weight
         return mean
+
+
+def _largest(magnitudes: Array) -> float:
+    return float(on_host(magnitudes.max())) if magnitudes.size else 0.0
 
 
 def _blocks(samples: Block) -> list[Block]:
     if is_sparse(samples.X):
         return [samples]
     height = max(LEAST_BLOCK, BLOCK // samples.X.shape[1])
+    if sides.is_on_device(samples.X):
+        height = max(1, sides.DEVICE_BLOCK // samples.X.shape[1])
     blocks = []
     for first in range(0, len(samples.y), height):
         rows = slice(first, first + height)
@@ -156,7 +171,7 @@ def _blocks(samples: Block) -> list[Block]:
 
 
 def _target_squares(samples: Block) -> float:
-    return float(samples.weighted(np.square(samples.y[:, None])).sum())
+    return float(on_host(samples.weighted(np.square(samples.y[:, None])).sum()))
 
 
 class LinearObjective:
@@ -224,10 +239,10 @@ def _new_gradient(coordinates: AnyCoordinates, gradient: Array) -> Array:
 def of_problem(
     problem: Any, coordinates: AnyCoordinates | None, l2: float, has_free_intercept: bool, hood: Neighborhood
 ) -> LinearObjective:
-    """Return the objective of a run whose problem is on the host, with the `coordinates` of the run. COLLECTIVE."""
+    """Return the objective of a run's problem, with the `coordinates` of the run. COLLECTIVE."""
     weights = problem.sample_weights
     if getattr(problem, "mean_size", None) is None:  # All agents count alike.
-        shares = np.repeat(1.0 / problem.sizes, problem.sizes)
+        shares = problem.give(np.repeat(1.0 / problem.sizes, problem.sizes))
         weights = shares if weights is None else shares * weights
     sums = Sums(problem, Block(problem.X, problem.y, weights), adds_intercept=False, ranks=leader.ranks_of(hood))
     if coordinates is not None:

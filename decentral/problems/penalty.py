@@ -13,6 +13,7 @@ import numpy as np
 
 from decentral import kernels
 from decentral.problems.nonsmooth import Nonsmooth
+from decentral.problems.sides import on_host
 from decentral.state import Array
 
 
@@ -46,7 +47,7 @@ def ridge_gradient(problem: Any, x: Array) -> Array:
 def convexity_of_ridge(problem: Any) -> float:
     """Return the strong convexity that the penalty guarantees. It adds no curvature along a free intercept."""
     if problem.l2_by_feature is not None:
-        return float(problem.l2_by_feature.min())
+        return float(on_host(problem.l2_by_feature).min())
     if problem.has_free_intercept:
         return 0.0
     return float(problem.l2)

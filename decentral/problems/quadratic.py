@@ -13,6 +13,7 @@ import numpy as np
 
 from decentral.errors import ConfigError, ProblemError
 from decentral.problems.base import OwnData, Problem, eigenvalues, samples_of
+from decentral.problems.sides import row_dots
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -121,10 +122,14 @@ class Quadratic(Problem):
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         Q, c = self.Q.sum(axis=0), self.c.sum(axis=0)
         g = points @ Q
-        return 0.5 * np.einsum("kd,kd->k", g, points) - points @ c, g - c
+        return 0.5 * row_dots(g, points) - points @ c, g - c
+
+    def _own_losses(self, x: Agents) -> Array:
+        """Return f_i(x_i) of each agent, shape (n,)."""
+        return row_dots(0.5 * np.matmul(self.Q, x[:, :, None])[:, :, 0] - self.c, x)
 
     def hessian(self, point: Array) -> Array:
-        return np.asarray(self.Q.sum(axis=0))
+        return self.Q.sum(axis=0)  # type: ignore[no-any-return]
 
     def constants(self) -> tuple[Array, Array, Array]:
         spectrum = eigenvalues(self.Q)

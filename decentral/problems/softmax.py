@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial, reduce
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
@@ -12,11 +13,23 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ProblemError
 from decentral.kernels.csr import squared_norms
-from decentral.problems.base import Problem, largest_eigenvalue, rows_of, samples_of, sizes_of, softmax, weighted
+from decentral.problems import sides, tiles
+from decentral.problems.base import (
+    Problem,
+    in_parallel,
+    largest_eigenvalue,
+    rows_of,
+    samples_of,
+    shares_of,
+    sizes_of,
+    softmax,
+    weighted,
+)
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.expansion import Expansion
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
+from decentral.problems.sides import column_sums, row_dots
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -26,6 +39,8 @@ WIDE = 8192
 """Above this many features, the smoothness is computed from the smaller of the two Gram matrices."""
 PART = 1 << 20
 """Metrics and Hessians read this many entries of X at a time, because they copy what they read."""
+LOGITS = 1 << 23
+"""On the CPU, they hold at most this many logits at a time."""
 
 
 def _by_agent(rows: Array, agents: slice) -> Array:
@@ -40,7 +55,11 @@ def _to_probabilities(t: Array) -> None:
 
 
 def _errors_of(t: Array, labels: Array) -> Array:
-    """Overwrite the logits t (..., classes) on the host with softmax(t) − one-hot(labels), and return them."""
+    """Overwrite the logits t (..., classes) with softmax(t) − one-hot(labels), and return them."""
+    if sides.is_on_device(t):
+        _to_probabilities(t)
+        t -= labels[..., None] == kernels.namespace(t).arange(t.shape[-1])
+        return t
     if kernels.c is not None:
         kernels.c.softmax_errors(t.reshape(-1, t.shape[-1]), labels.astype(t.dtype, copy=False).reshape(-1))
         return t
@@ -48,6 +67,14 @@ def _errors_of(t: Array, labels: Array) -> Array:
     places = labels.astype(np.int64)[..., None]
     np.put_along_axis(t, places, np.take_along_axis(t, places, -1) - 1, -1)
     return t
+
+
+def _losses_of(t: Array, y: Array) -> Array:
+    """Return the losses (S, K) of the logits t (S, K, classes), whose largest entries are shifted to zero in place."""
+    t -= t.max(axis=-1, keepdims=True)
+    of_class = t[kernels.namespace(t).arange(len(t)), :, y]
+    losses: Array = np.log(np.exp(t).sum(axis=-1)) - of_class
+    return losses
 
 
 @dataclass(eq=False)
@@ -95,7 +122,7 @@ class Softmax(Problem):
         self.n, self.d = len(self.ptr) - 1, self.classes * self.X.shape[1]
         self.sizes = sizes_of(self.ptr, self.l2)
         self._labels = self.y.astype(self.X.dtype)  # as the kernels read them
-        self._one_hot: Array | None = None  # Used only on a GPU.
+        self._tiles: Any = None  # only on a GPU
         self._device_samples: DeviceSamples | None = None
         ends = [0, *(np.flatnonzero(np.diff(self.sizes)) + 1).tolist(), self.n]
         starts = np.append(0, np.cumsum(self.sizes))[ends].tolist()
@@ -124,9 +151,12 @@ class Softmax(Problem):
         moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
         if self.l2_by_feature is not None:
             moved.l2_by_feature = device.give(self.l2_by_feature.astype(self.X.dtype))
-        moved._one_hot = device.give(np.eye(self.classes, dtype=self.X.dtype)[self.y])
+        moved._labels = device.give(self._labels)
+        moved._tiles = tiles.Tiles(moved.X, self.sizes)
         if is_built_in(self):
-            moved._device_samples = DeviceSamples(device.give(self._labels), self.ptr, Loss.SOFTMAX, self._is_ridge)
+            moved.y = device.give(self.y)
+            moved._device_samples = DeviceSamples(moved._labels, self.ptr, Loss.SOFTMAX, self._is_ridge)
+            del moved.constants
         return moved
 
     @property
@@ -143,16 +173,15 @@ class Softmax(Problem):
 
     def _error(self, t: Array, at: Any = slice(None)) -> Array:
         """Overwrite the logits t (..., classes) of the samples `at` with softmax(t) − one-hot(y), and return them."""
-        if self._one_hot is None:
-            return _errors_of(t, self._labels[at])
-        _to_probabilities(t)
-        t -= self._one_hot[at]
-        return t
+        return _errors_of(t, self._labels[at])
 
     def expansion(self, t: Array, y: Array) -> Expansion:
         """Return the derivatives of the loss at the logits t (S, classes), which it may overwrite, for the classes y (S,)."""
-        labels = y * len(y) + np.arange(len(y))  # the places in a transposed array
-        slopes = np.asfortranarray(_errors_of(np.ascontiguousarray(t), y))  # Sums over the classes are then fast.
+        arrays = kernels.namespace(t)
+        labels = y * len(y) + arrays.arange(len(y))  # the places in a transposed array
+        slopes = arrays.asfortranarray(
+            _errors_of(arrays.ascontiguousarray(t), y)
+        )  # Sums over the classes are then fast.
         slopes.T.put(labels, 0)  # 1 − p has no digits left if p is near 1, but the sum of the other classes has.
         others = slopes.sum(axis=1)
         probabilities = slopes.copy(order="F")
@@ -165,9 +194,9 @@ class Softmax(Problem):
             return diagonal
 
         def change(step: Array) -> Array:
-            step = np.asfortranarray(step)
+            step = arrays.asfortranarray(step)
             step -= step.T.take(labels)[:, None]
-            step -= np.einsum("sc,sc->s", probabilities, step)[:, None]
+            step -= row_dots(probabilities, step)[:, None]
             step *= probabilities
             return step
 
@@ -190,6 +219,8 @@ class Softmax(Problem):
         if index is not None:
             rows = samples_of(self.ptr, index)
             return self._error(np.matmul(self.X[rows], W.transpose(0, 2, 1)), rows)
+        if self.device is not None:
+            return self._error(self._tiles.products(W))
         t = self.empty((len(self.X), self.classes), x.dtype)
         for own, part in self._runs:
             np.matmul(_by_agent(self.X[part], own), W[own].transpose(0, 2, 1), out=_by_agent(t[part], own))
@@ -224,6 +255,8 @@ class Softmax(Problem):
         if index is not None:
             rows = samples_of(self.ptr, index)
             return np.matmul(coefficients.transpose(0, 2, 1), self.X[rows]).reshape(self.n, self.d)
+        if self.device is not None:
+            return self._tiles.combined(coefficients)  # type: ignore[no-any-return]
         out = self.empty((self.n, self.d), self.X.dtype)
         for own, part in self._runs:
             np.matmul(
@@ -238,48 +271,88 @@ class Softmax(Problem):
 
     def _weights(self) -> Samples:
         """Return the weight of each sample in its agent's loss."""
-        return weighted(self, np.repeat(1.0 / self.sizes, self.sizes))
+        return shares_of(self, np.float64)
 
-    def _parts(self) -> list[slice]:
-        rows = max(1, PART // self.X.shape[1])
-        return [slice(first, first + rows) for first in range(0, len(self.X), rows)]
+    def _groups(self, points: Array) -> list[Array]:
+        """Return the points in groups (K, classes, p) that share a pass: each alone on the CPU, and all on a device."""
+        matrices = self._matrix(points)
+        return list(matrices[:, None]) if self.device is None else [matrices]
 
-    def _logits(self, W: Array) -> Array:
-        return np.concatenate([self.X[part] @ W.T for part in self._parts()])
+    def _blocks(self, rows: int, points: int = 1) -> list[slice]:
+        """Divide the rows into blocks whose logits at so many points are held at once."""
+        if self.device is None:
+            return sides.blocks(rows, LOGITS // self.classes)
+        return sides.blocks(rows, sides.DEVICE_BLOCK // max(self.X.shape[1], points * self.classes))
 
-    def _weighted_sums(self, weights: Array) -> Array:
-        """Return weightsᵀ X for weights (S, classes)."""
-        return np.asarray(sum(weights[part].T @ self.X[part] for part in self._parts()))
+    def _parts(self, X: Array) -> list[slice]:
+        return sides.blocks(len(X), PART // X.shape[1] if self.device is None else len(X))
+
+    def _logits(self, W: Array, rows: slice) -> Array:
+        """Return X[rows] Wᵀ."""
+        X = self.X[rows]
+        parts = [X[part] @ W.T for part in self._parts(X)]
+        return parts[0] if len(parts) == 1 else np.concatenate(parts)
+
+    def _weighted_sums(self, weights: Array, rows: slice) -> Array:
+        """Return weightsᵀ X[rows]."""
+        X = self.X[rows]
+        return reduce(np.add, (weights[part].T @ X[part] for part in self._parts(X)))
+
+    def _logits_by_block(self, group: Array) -> Iterator[tuple[slice, Array]]:
+        """Yield each block of rows with its logits (rows, K, classes) at a group of points."""
+        for rows in self._blocks(len(self.y), len(group)):
+            t = self._logits(group.reshape(-1, self.X.shape[1]), rows)
+            yield rows, t.reshape(-1, len(group), self.classes)
+
+    def _penalty(self, points: Array, agents: int) -> tuple[Array, Array]:
+        """Return the regularizer of so many agents (K,), and its gradients (K, d)."""
+        if self.l2_by_feature is not None:
+            slopes = agents * ridge_gradient(self, points)
+            return 0.5 * row_dots(points, slopes), slopes
+        ridge = agents * self.l2
+        points = penalized(self, points)
+        return 0.5 * ridge * row_dots(points, points), ridge * points
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         weights = self._weights()
 
-        def of_point(W: Array) -> tuple[float, Array]:
-            t = self._logits(W)
-            t -= t.max(axis=1, keepdims=True)
-            loss = weights @ (np.log(np.exp(t).sum(axis=1)) - t[np.arange(len(t)), self.y])
-            return loss, self._weighted_sums(weights[:, None] * self._error(t)).ravel()
+        def of_group(group: Array) -> tuple[Array, Array]:
+            losses: Any = 0.0
+            gradients: Any = 0.0
+            for rows, t in self._logits_by_block(group):
+                losses += weights[rows] @ _losses_of(t, self.y[rows])
+                errors = weights[rows, None, None] * self._error(t, (rows, None))
+                gradients += self._weighted_sums(errors.reshape(len(t), -1), rows)
+            return losses, gradients.reshape(len(group), self.d)
 
-        losses, gradients = zip(*kernels.each(of_point, list(self._matrix(points))), strict=True)
-        if self.l2_by_feature is not None:
-            slopes = self.n * ridge_gradient(self, points)
-            return 0.5 * np.einsum("kd,kd->k", points, slopes) + losses, slopes + gradients
-        ridge = self.n * self.l2
-        points = penalized(self, points)
-        return 0.5 * ridge * np.einsum("kd,kd->k", points, points) + losses, ridge * points + gradients
+        losses, gradients = zip(*in_parallel(self, of_group, self._groups(points)), strict=True)
+        penalties, slopes = self._penalty(points, self.n)
+        return penalties + np.concatenate(losses), slopes + np.concatenate(gradients)
+
+    def _own_losses(self, x: Agents) -> Array:
+        """Return f_i(x_i) of each agent on a device, shape (n,)."""
+        losses = _losses_of(self._tiles.products(self._matrix(x))[:, None], self.y)[:, 0]
+        return self._tiles.sums(self._weights() * losses) + self._penalty(x, 1)[0]  # type: ignore[no-any-return]
 
     def error_rate(self, points: Array) -> Array:
         weights = self._weights()
-        return np.array([weights @ (self._logits(W).argmax(axis=1) != self.y) for W in self._matrix(points)])
+
+        def of_group(group: Array) -> Any:
+            blocks = self._logits_by_block(group)
+            return sum(weights[rows] @ (t.argmax(axis=-1) != self.y[rows, None]) for rows, t in blocks)
+
+        return np.concatenate([of_group(group) for group in self._groups(points)])
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
-        totals = np.empty((len(points), 2))
-        for k, W in enumerate(self._matrix(points)):
-            t = X @ W.T
-            t -= t.max(axis=1, keepdims=True)
-            losses = np.log(np.exp(t).sum(axis=1)) - t[np.arange(len(t)), y]
-            totals[k] = losses.sum(), (t.argmax(axis=1) != y).sum()
-        return totals
+        def of_group(group: Array) -> Array:
+            totals: Array = kernels.namespace(points).zeros((len(group), 2), np.float64)
+            for rows in self._blocks(len(y), len(group)):
+                t = (X[rows] @ group.reshape(-1, X.shape[1]).T).reshape(-1, len(group), self.classes)
+                totals[:, 0] += column_sums(_losses_of(t, y[rows]))
+                totals[:, 1] += column_sums(t.argmax(axis=-1) != y[rows, None])
+            return totals
+
+        return np.concatenate([of_group(group) for group in self._groups(points)])
 
     def outputs(self, x: Agents, X: Array) -> Array:
         return np.matmul(X, self._matrix(x).transpose(0, 2, 1))
@@ -291,25 +364,35 @@ class Softmax(Problem):
     def hessian(self, point: Array) -> Array:
         p = self.X.shape[1]
         weights = self._weights()
-        prob = self._error(self._logits(self._matrix(point)))
-        prob[np.arange(len(prob)), self.y] += 1
-        H = np.empty((self.classes, p, self.classes, p))
+        arrays = kernels.namespace(point)
+        H = arrays.zeros((self.classes, p, self.classes, p), np.float64)
 
-        def fill_block(pair: tuple[int, int]) -> None:
+        def add_block(X: Array, shares: Array, prob: Array, pair: tuple[int, int]) -> None:
             a, b = pair
-            w = weights * prob[:, a] * ((a == b) - prob[:, b])
-            H[a, :, b, :] = sum(self.X[part].T @ (w[part, None] * self.X[part]) for part in self._parts())
-            H[b, :, a, :] = H[a, :, b, :]
+            w = shares * prob[:, a] * ((a == b) - prob[:, b])
+            H[a, :, b, :] += sum(X[part].T @ (w[part, None] * X[part]) for part in self._parts(X))
+            if a != b:
+                H[b, :, a, :] = H[a, :, b, :].copy()
 
-        list(kernels.each(fill_block, [(a, b) for a in range(self.classes) for b in range(a + 1)]))
-        return H.reshape(self.d, self.d) + self.n * ridge_gradient(self, np.eye(self.d))
+        pairs = [(a, b) for a in range(self.classes) for b in range(a + 1)]
+        for rows in self._blocks(len(self.y)):
+            prob = self._error(self._logits(self._matrix(point), rows), rows)
+            prob[arrays.arange(len(prob)), self.y[rows]] += 1
+            list(in_parallel(self, partial(add_block, self.X[rows], weights[rows], prob), pairs))
+        hessian: Array = H.reshape(self.d, self.d) + self.n * ridge_gradient(self, self.give(np.eye(self.d)))
+        return hessian
 
-    def constants(self) -> tuple[Array, Array, Array]:
+    def _largest_eigenvalues(self) -> Array:
+        if self.device is not None:
+            return tiles.largest_eigenvalues(self.X, self.slices())
         parts = (self.X[own] for own in self.slices())
         if (weights := self.sample_weights) is not None:
             parts = (np.sqrt(weights[own, None]) * self.X[own] for own in self.slices())
         grams = ((X @ X.T if X.shape[1] > max(len(X), WIDE) else X.T @ X) / len(X) for X in parts)
-        smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
+        return np.array([largest_eigenvalue(g) for g in grams])
+
+    def constants(self) -> tuple[Array, Array, Array]:
+        smooth = self.largest_curvature * self._largest_eigenvalues() + self.l2
         per_sample = self.sample_smoothness()
         convex = np.full(self.n, convexity_of_ridge(self))
-        return smooth, convex, np.maximum.reduceat(per_sample, self.ptr[:-1]) + self.l2
+        return smooth, convex, np.maximum.reduceat(per_sample, sides.on_host(self.ptr)[:-1]) + self.l2

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 import numpy as np
 
 from decentral.errors import ConfigError
-from decentral.kernels.csr import canonical, is_sparse
+from decentral.kernels.csr import canonical, is_sparse, view
 from decentral.problems.base import rows_of, sizes_of, weighted
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic, NonconvexLogistic
 from decentral.problems.penalty import convexity_of_ridge, ridge_gradient
@@ -78,11 +78,15 @@ class SparseGradients:
     def to_device(self, device: Device) -> NoReturn:
         raise ConfigError('sparse data cannot be used on a GPU: set device = "cpu", or data.sparse = false')
 
-    def _logits(self, W: Array) -> Array:
-        return np.asarray(self.X @ W.T)
+    def _block(self, rows: slice) -> Any:
+        first, end, _ = rows.indices(self.X.shape[0])
+        return self.X if end - first == self.X.shape[0] else view(self.X, first, end)
 
-    def _weighted_sums(self, weights: Array) -> Array:
-        return np.asarray(weights.T @ self.X)
+    def _logits(self, W: Array, rows: slice = slice(None)) -> Array:
+        return np.asarray(self._block(rows) @ W.T)
+
+    def _weighted_sums(self, weights: Array, rows: slice) -> Array:
+        return np.asarray(weights.T @ self._block(rows))
 
     def _weights(self) -> Array:
         return weighted(self, np.repeat(1.0 / self.sizes, self.sizes))

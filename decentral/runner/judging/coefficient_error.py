@@ -22,6 +22,7 @@ from decentral.problems import accuracy, linear_objective
 from decentral.problems.linear_objective import LinearObjective
 from decentral.problems.pooled import objective
 from decentral.problems.reference import optimum
+from decentral.problems.sides import on_host
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 
@@ -85,9 +86,10 @@ def goes_on(experiment: Experiment, setup: Setup) -> bool:
 def _objective_and_mean(experiment: Experiment, setup: Setup, x: Array) -> tuple[LinearObjective, Array]:
     assert setup.data is not None and setup.data.l2 is not None
     hood = setup.hood
+    problem = setup.evaluated_problem
     has_intercept = has_free_intercept(experiment)
-    pooled = linear_objective.of_problem(setup.problem, setup.coordinates, setup.data.l2, has_intercept, hood)
-    return pooled, hood.sum(x.sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
+    pooled = linear_objective.of_problem(problem, setup.coordinates, setup.data.l2, has_intercept, hood)
+    return pooled, hood.sum(on_host(x.sum(axis=0, dtype=np.float64))) / hood.graph.n_agents
 
 
 def lacks_optimum(experiment: Experiment, setup: Setup, x: Array) -> bool:
@@ -106,7 +108,7 @@ def is_accurate(experiment: Experiment, setup: Setup, x: Array) -> bool:
     if setup.problem.nonsmooth_term is None:
         return accuracy.error_of(pooled, mean) <= accuracy.ACCURACY
     with logs.listening(mute=True):  # The solver's warning is about the metric "gap".
-        best, _ = optimum(setup.problem, setup.hood, start=mean)  # A Newton step would ignore the term.
+        best, _ = optimum(setup.evaluated_problem, setup.hood, start=mean)  # A Newton step would ignore the term.
     return accuracy.distance_from(pooled, mean, best) <= accuracy.ACCURACY
 
 
@@ -119,9 +121,9 @@ def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
     columns = coordinates.features - has_free_intercept(experiment)
     hood = setup.hood
     agents = hood.graph.n_agents
-    mean = hood.sum(hood.take(x).sum(axis=0, dtype=np.float64, keepdims=True)) / agents
-    _, own_gradients = objective(setup.problem).evaluate(setup.problem.give(mean.astype(x.dtype)))
-    gradient = hood.sum(hood.take(own_gradients).astype(np.float64)) / agents
+    mean = hood.sum(on_host(x.sum(axis=0, dtype=np.float64, keepdims=True))) / agents
+    _, own_gradients = objective(setup.evaluated_problem).evaluate(mean.astype(x.dtype))
+    gradient = hood.sum(own_gradients.astype(np.float64)) / agents
 
     def penalized_norm(vector: Array) -> float:
         return float(np.linalg.norm(vector.reshape(-1, coordinates.features)[:, :columns]))

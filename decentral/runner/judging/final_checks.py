@@ -174,7 +174,8 @@ def guesses(course: Course, ending: Ending, end: End) -> bool | None:
         model = shared.mean.models[-1]
     else:
         model = shared.mean_of_end(end.x, end.round)[0]
-    tested, unchanged = course.setup.hood.sum(np.array(guessing.count_batches(problem, model), float))
+    evaluated = course.setup.evaluated_problem
+    tested, unchanged = course.setup.hood.sum(np.array(guessing.count_batches(evaluated, model), float))
     if tested and not unchanged:
         return False
     if tested and unchanged >= tested / 2:

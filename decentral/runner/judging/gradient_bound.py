@@ -20,9 +20,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from copy import copy
 
 import numpy as np
 
+from decentral.problems.sides import beside, is_on_device
 from decentral.state import Array
 
 DIRECTIONS, MOST_ENTRIES = (16, 128), 1 << 20
@@ -57,6 +59,18 @@ class GradientBound:
         self._anchor = stored[0]
         self._gradient = stored[1]
         self._directions, self._products = np.split(stored[2:], 2)  # U and U H
+        self._on_device: GradientBound | None = None
+
+    def beside(self, points: Array) -> GradientBound:
+        """Return the bound with its arrays on the side of these points. It is valid until the next `learn`."""
+        if not is_on_device(points):
+            return self
+        if self._on_device is None:
+            self._on_device = copy(self)
+            for name, value in vars(self).items():
+                if isinstance(value, np.ndarray):
+                    setattr(self._on_device, name, beside(value, points))
+        return self._on_device
 
     def stored(self) -> Array:
         return np.vstack((self._anchor, self._gradient, self._directions, self._products))
@@ -78,6 +92,7 @@ class GradientBound:
         """
         if not np.isfinite(gradient).all():
             return
+        self._on_device = None
         predicted = self._products @ (point - self._anchor)
         misfit = np.linalg.norm(predicted - self._directions @ (gradient - self._gradient))
         if misfit > MISFIT * np.linalg.norm(gradient):
@@ -109,7 +124,7 @@ class GapBound(GradientBound):
 
     def values(self, projections: Array) -> Array:
         if self._root is None:
-            return np.zeros(projections.shape[:-1])
+            return np.zeros_like(projections[..., 0])
         by_newton = squared_norms(projections[..., :-1] @ self._root) / GAP_MARGIN
         bounds: Array = np.fmax(by_newton, self._gap + projections[..., -1])
         return bounds

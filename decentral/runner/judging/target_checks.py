@@ -25,6 +25,7 @@ import numpy as np
 from decentral.algorithms.run_length import LATE_SPACING, UNLIMITED, RowRounds
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import GAPS, SCREENED, WORST
+from decentral.problems.sides import on_host
 from decentral.runner.judging.course import Course
 from decentral.runner.judging.gradient_bound import GapBound, GradientBound, squared_norms
 from decentral.state import Agents, Array
@@ -203,20 +204,22 @@ class TargetChecks:
         """Return the lower bounds (K,) on the target's metric in snapshots (K, n, d). COLLECTIVE."""
         assert self._bound is not None
         if self._metric in WORST.values():
-            return self.hood.max(self._bounds_of_agents(x).max(axis=1))
-        of_mean = self.hood.sum(self._bound.projections(x).sum(axis=1)) / self.hood.graph.n_agents
+            return self.hood.max(on_host(self._bounds_of_agents(x).max(axis=1)))
+        own_sums = on_host(self._bound.beside(x).projections(x).sum(axis=1))
+        of_mean = self.hood.sum(own_sums) / self.hood.graph.n_agents
         return self._bound.values(of_mean)
 
     def _bounds_of_agents(self, x: Array) -> Array:
         assert self._bound is not None
-        return self._bound.values(self._bound.projections(x))
+        bound = self._bound.beside(x)
+        return bound.values(bound.projections(x))
 
     def _meets_target(self, k: int, x: Agents) -> bool:
         """Evaluate the models of round k until one misses the target, and let the bound learn from that one. COLLECTIVE."""
         assert self._bound is not None
         agents = self.hood.graph.n_agents
         if self._metric not in WORST.values():
-            mean = self.hood.sum(x.sum(axis=0, dtype=np.float64)) / agents
+            mean = self.hood.sum(on_host(x.sum(axis=0, dtype=np.float64))) / agents
             (error,), (gradient,) = self._errors_and_gradients(mean[None])
             if error <= self._level:
                 return True
@@ -224,7 +227,7 @@ class TargetChecks:
             return False
 
         bounds = np.zeros(agents)
-        bounds[self.hood.agents] = self._bounds_of_agents(x)
+        bounds[self.hood.agents] = on_host(self._bounds_of_agents(x))
         order = np.argsort(-self.hood.sum(bounds), kind="stable")
         for group in self.objective.in_groups(x, order):
             points = self.objective.models_of(x, group)
@@ -232,7 +235,7 @@ class TargetChecks:
             worst = errors.argmax()
             self.worst[k] = max(self.worst.get(k, -math.inf), float(errors[worst]))
             if errors[worst] > self._level:
-                self._bound.learn(points[worst], gradients[worst], errors[worst])
+                self._bound.learn(on_host(points[worst]), gradients[worst], errors[worst])
                 return False
         return True
 

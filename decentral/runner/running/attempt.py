@@ -25,6 +25,7 @@ from decentral.neighborhood.error_tally import ErrorTally
 from decentral.neighborhood.stragglers import Patience
 from decentral.preparation.prepare import closed_on_error
 from decentral.problems.neural import masked_entries, restore_masked
+from decentral.problems.sides import beside
 from decentral.runner.judging.final_checks import End
 from decentral.runner.judging.health import finite
 from decentral.runner.judging.judge import Judge
@@ -156,6 +157,7 @@ class Attempt:
         self._beats = Heartbeat(self.ranks)
         self._last_beat = Moment(self.k, self.seconds)
         self._next_beat = self.k + 1
+        self._awaited = self.k  # the last round that the device is known to have finished
         self._stragglers = Patience(experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
         self._later_rows: list[Row] = []
         self._final_index: int | None = None  # of the row that has ended the attempt, in the last flush
@@ -225,7 +227,7 @@ class Attempt:
             if is_recorded and (has_common_model or self.metrics.reads_state):
                 self.hood.settle()
             if is_recorded:
-                x = self.hood.take(state.x)  # waits for a device, which belongs to the time of the rounds
+                x = self._models_for_row()  # A wait for a device belongs to the time of the rounds.
             self.seconds += time.perf_counter() - since
             if is_recorded:
                 self._take_row(x)
@@ -233,6 +235,24 @@ class Attempt:
                 return ending
             since = time.perf_counter()
         return None
+
+    def _models_for_row(self) -> Array:
+        """Return the models on the side on which the metrics evaluate them."""
+        if not self.metrics.objective.uses_device:
+            return self.hood.take(self.state.x)
+        if not self.metrics.reads_only_models:
+            self.hood.fetch()
+        return self.state.x  # type: ignore[no-any-return]
+
+    def _await_rounds(self) -> None:
+        """Wait for the rounds that the device has queued, and share that time among the pending rows by their rounds."""
+        began = time.perf_counter()
+        self.hood.fetch()
+        waited = time.perf_counter() - began
+        self.seconds += waited
+        for snapshot in self.metrics.snapshots.pending:
+            snapshot.seconds += waited * (snapshot.round - self._awaited) / max(self.k - self._awaited, 1)
+        self._awaited = self.k
 
     def _with_compression_errors(self, states: Iterator[tuple[int, Any]]) -> Iterator[tuple[int, Any]]:
         """Yield the `states`, and measure the compressions of each round that ends with a snapshot."""
@@ -316,9 +336,9 @@ class Attempt:
             start.arrays = {}  # closes its file
             self._sent_by_all = Sent(start.wire_bytes, start.ideal_bits)
             self._sent_by_this = Sent(hood.wire_bytes, hood.ideal_bits)
-        x = hood.take(self.state.x)
+        x = self._models_for_row()
         if self.k == 0 and getattr(self.setup.method, "warm_start", False):
-            x = self.setup.start  # The curves of all methods begin at x0.
+            x = beside(self.setup.start, x)  # The curves of all methods begin at x0.
         if self._takes_snapshot(self.k):
             self._take_row(x)
         return x
@@ -356,7 +376,7 @@ class Attempt:
         rows_are_due = has_rows and now - self._flushed_at > FLUSH
         peak = 0.0
         if self.k == self.setup.first + 1:
-            peak = max(self._first_peak, largest(self.hood.take(self.state.x)))
+            peak = max(self._first_peak, largest(self.state.x))
         return News(
             signal=self.interrupts.signal,
             flush=rows_are_due or self.hood.deferred_error is not None,
@@ -408,6 +428,8 @@ class Attempt:
 
     def _flush(self, may_have_failed: bool = True) -> Ending | None:
         """Evaluate and check the pending rows, and write those up to the ending, if there is one. COLLECTIVE."""
+        if self.metrics.objective.uses_device and self.metrics.snapshots.pending:
+            self._await_rounds()
         failure = None
         if may_have_failed:
             with self._counting("control"):

@@ -25,10 +25,15 @@ from numpy.lib.mixins import NDArrayOperatorsMixin
 
 ARGUMENTS = {
     np.broadcast_to: (2, set()),
+    np.column_stack: (1, set()),
     np.concatenate: (1, {"axis"}),
     np.copyto: (2, {"where"}),
+    np.diag: (1, set()),
     np.empty_like: (1, {"order", "shape"}),
     np.linalg.norm: (1, {"axis", "keepdims"}),
+    np.nan_to_num: (1, {"nan"}),
+    np.ones_like: (1, set()),
+    np.stack: (1, {"axis"}),
     np.take: (2, {"axis"}),
     np.take_along_axis: (2, {"axis"}),
     np.zeros_like: (1, {"dtype", "order", "shape"}),
@@ -38,6 +43,7 @@ FUNCTIONS = tuple(ARGUMENTS)
 UFUNCS = (
     np.absolute, np.add, np.bitwise_or, np.divide, np.equal, np.exp, np.greater, np.invert, np.isfinite, np.matmul, np.maximum, np.minimum,
     np.multiply, np.negative, np.power, np.sqrt, np.subtract, np.bitwise_and, np.left_shift, np.less, np.right_shift,
+    np.fmax, np.log, np.logaddexp, np.not_equal, np.square,
 )  # fmt: skip
 
 
@@ -103,8 +109,12 @@ class ndarray(NDArrayOperatorsMixin):
     def __dlpack_device__(self):
         return self.host.__dlpack_device__()
 
-    def take(self, indices, axis):
+    def take(self, indices, axis=None):
         return np.take(self, indices, axis=axis)
+
+    def put(self, indices, values):
+        work()
+        self.host.put(here(indices), here(values))
 
     def _index(self, at):
         for a in at if isinstance(at, tuple) else (at,):
@@ -165,16 +175,22 @@ class ndarray(NDArrayOperatorsMixin):
     def reshape(self, *shape):
         return ndarray(self.host.reshape(*shape))
 
-    def astype(self, dtype):
-        return ndarray(self.host.astype(dtype))
+    def astype(self, dtype, copy=True):
+        return ndarray(self.host.astype(dtype, copy=copy))
+
+    def any(self, axis=None):
+        return ndarray(self.host.any(axis=axis))
+
+    def min(self):
+        return ndarray(self.host.min())
 
     def all(self, axis=None):
         if axis is not None and self.host.ndim > 1 and self.host.shape[axis] > 1 << 14:
             counts["long reductions"] += 1  # CuPy gives each result one block of threads.
         return ndarray(self.host.all(axis=axis))
 
-    def sum(self, axis=None, keepdims=False):
-        return ndarray(self.host.sum(axis=axis, keepdims=keepdims))
+    def sum(self, axis=None, dtype=None, keepdims=False):
+        return ndarray(self.host.sum(axis=axis, dtype=dtype, keepdims=keepdims))
 
     def max(self, axis=None, keepdims=False):
         return ndarray(self.host.max(axis=axis, keepdims=keepdims))
@@ -190,7 +206,7 @@ class ndarray(NDArrayOperatorsMixin):
 
     def get(self, out=None, blocking=True):
         counts["fetched"] += 1
-        out = np.empty_like(self.host) if out is None else out
+        out = np.empty_like(self.host, order="C") if out is None else out
         assert out.flags.c_contiguous and (out.dtype, out.shape) == (self.dtype, self.shape)
         if not blocking:
             waiting.append((out, self.host.copy()))
@@ -263,6 +279,10 @@ class Cupy:
 
     empty = staticmethod(lambda shape, dtype: filled(ndarray(np.empty(shape, dtype))))
     zeros = staticmethod(lambda shape, dtype: ndarray(np.zeros(shape, dtype)))
+    ones = staticmethod(lambda shape: ndarray(np.ones(shape)))
+    arange = staticmethod(lambda stop: ndarray(np.arange(stop)))
+    ascontiguousarray = staticmethod(lambda a: ndarray(np.ascontiguousarray(a.host)))
+    asfortranarray = staticmethod(lambda a: ndarray(np.asfortranarray(a.host)))
     empty_like = staticmethod(np.empty_like)
     asarray = staticmethod(asarray)
     asnumpy = staticmethod(lambda a: a.get())
