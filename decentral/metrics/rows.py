@@ -306,9 +306,9 @@ class Metrics:
             if row["round"] % self.worst_every == 0 or row["round"] == self.shared.last_round
         ]
         x = with_statistics(x, self.statistics)
-        for name, values in self.objective.worst(
-            x if len(due) == len(x) else rows_at(x, np.array(due, np.int64))
-        ).items():
+        if len(due) < len(x):
+            x = rows_at(x, np.array(due, np.int64))
+        for name, values in self.objective.worst(x).items():
             for i, value in zip(due, values, strict=True):
                 if name in self.names:
                     rows[i][name] = float(value)

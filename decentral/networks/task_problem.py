@@ -380,6 +380,7 @@ class TaskProblem(NeuralProblem):
         most = self.keys.loss_samples
         if gradient is not None:
             most = self.keys.samples_of_gradient
+            summed = tensor_of(gradient).to(self.model.device)  # On the CPU, it is the same memory.
         total = 0.0
         total_weight = 0.0
         has_gradient = np.zeros(len(self.model.parameters), bool)
@@ -391,7 +392,7 @@ class TaskProblem(NeuralProblem):
                 if gradient is None:
                     loss = weight * self.model.loss(batch, request.seed + 1)
                 else:
-                    [own] = self.model.add_gradient([Term(batch, request.seed + 1, weight)], tensor_of(gradient))
+                    [own] = self.model.add_gradient([Term(batch, request.seed + 1, weight)], summed)
                     loss = weight * float(own)
                     has_gradient |= self.model.has_gradient
                 if not math.isnan(loss):
@@ -399,6 +400,7 @@ class TaskProblem(NeuralProblem):
                     total_weight += weight
         total_weight = total_weight or math.nan
         if gradient is not None:
+            tensor_of(gradient).copy_(summed)
             gradient /= total_weight
             self._add_decay(gradient, point, has_gradient)
         return total / total_weight

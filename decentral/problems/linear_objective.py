@@ -137,7 +137,7 @@ class Sums:
         return np.abs(scores, out=scores)
 
     def _scores(self, model: Array, block: Block) -> Array:
-        scores: Array = self._arrays.asfortranarray(block.X @ model[:, : self.columns].T)
+        scores = sides.by_columns(block.X @ model[:, : self.columns].T)
         if self.adds_intercept:
             scores += model[:, -1]
         return scores

@@ -53,6 +53,11 @@ def column_sums(a: Array) -> Array:
     return a.sum(axis=0)  # type: ignore[no-any-return]
 
 
+def by_columns(a: Array) -> Array:
+    """Return a matrix in Fortran order. It is copied only if it has another."""
+    return kernels.namespace(a).ascontiguousarray(a.T).T  # type: ignore[no-any-return]
+
+
 def blocks(rows: int, height: int) -> list[slice]:
     """Divide so many rows into blocks of this height, or of one row if it is 0."""
     height = max(1, height)

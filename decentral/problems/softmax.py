@@ -29,7 +29,7 @@ from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.expansion import Expansion
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
-from decentral.problems.sides import column_sums, row_dots
+from decentral.problems.sides import by_columns, column_sums, row_dots
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -179,9 +179,7 @@ class Softmax(Problem):
         """Return the derivatives of the loss at the logits t (S, classes), which it may overwrite, for the classes y (S,)."""
         arrays = kernels.namespace(t)
         labels = y * len(y) + arrays.arange(len(y))  # the places in a transposed array
-        slopes = arrays.asfortranarray(
-            _errors_of(arrays.ascontiguousarray(t), y)
-        )  # Sums over the classes are then fast.
+        slopes = by_columns(_errors_of(arrays.ascontiguousarray(t), y))  # Sums over the classes are then fast.
         slopes.T.put(labels, 0)  # 1 − p has no digits left if p is near 1, but the sum of the other classes has.
         others = slopes.sum(axis=1)
         probabilities = slopes.copy(order="F")
@@ -194,7 +192,7 @@ class Softmax(Problem):
             return diagonal
 
         def change(step: Array) -> Array:
-            step = arrays.asfortranarray(step)
+            step = by_columns(step)
             step -= step.T.take(labels)[:, None]
             step -= row_dots(probabilities, step)[:, None]
             step *= probabilities

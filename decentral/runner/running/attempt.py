@@ -246,12 +246,14 @@ class Attempt:
 
     def _await_rounds(self) -> None:
         """Wait for the rounds that the device has queued, and share that time among the pending rows by their rounds."""
+        if not self.metrics.objective.uses_device:
+            return
         began = time.perf_counter()
         self.hood.fetch()
         waited = time.perf_counter() - began
         self.seconds += waited
         for snapshot in self.metrics.snapshots.pending:
-            snapshot.seconds += waited * (snapshot.round - self._awaited) / max(self.k - self._awaited, 1)
+            snapshot.seconds += waited * max(snapshot.round - self._awaited, 0) / max(self.k - self._awaited, 1)
         self._awaited = self.k
 
     def _with_compression_errors(self, states: Iterator[tuple[int, Any]]) -> Iterator[tuple[int, Any]]:
@@ -376,7 +378,8 @@ class Attempt:
         rows_are_due = has_rows and now - self._flushed_at > FLUSH
         peak = 0.0
         if self.k == self.setup.first + 1:
-            peak = max(self._first_peak, largest(self.state.x))
+            self._await_rounds()
+            peak = max(self._first_peak, largest(self._models_for_row()))
         return News(
             signal=self.interrupts.signal,
             flush=rows_are_due or self.hood.deferred_error is not None,
@@ -428,7 +431,7 @@ class Attempt:
 
     def _flush(self, may_have_failed: bool = True) -> Ending | None:
         """Evaluate and check the pending rows, and write those up to the ending, if there is one. COLLECTIVE."""
-        if self.metrics.objective.uses_device and self.metrics.snapshots.pending:
+        if self.metrics.snapshots.pending:
             self._await_rounds()
         failure = None
         if may_have_failed:

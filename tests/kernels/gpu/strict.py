@@ -282,7 +282,6 @@ class Cupy:
     ones = staticmethod(lambda shape: ndarray(np.ones(shape)))
     arange = staticmethod(lambda stop: ndarray(np.arange(stop)))
     ascontiguousarray = staticmethod(lambda a: ndarray(np.ascontiguousarray(a.host)))
-    asfortranarray = staticmethod(lambda a: ndarray(np.asfortranarray(a.host)))
     empty_like = staticmethod(np.empty_like)
     asarray = staticmethod(asarray)
     asnumpy = staticmethod(lambda a: a.get())

@@ -1,16 +1,21 @@
 """After the set-up, a run on a GPU reads its samples there, downloads no models, and records the trace of the CPU."""
 
+from types import SimpleNamespace
+
+import networkx as nx
 import numpy as np
 import pytest
 from msgspec.structs import replace
 
 import decentral
+from decentral import algorithms
 from decentral.metrics import suspects
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import losses, prepare
-from decentral.problems import LeastSquares, Logistic, Softmax, sides
+from decentral.problems import LeastSquares, Logistic, Softmax, linear_objective, sides
 from decentral.problems.on_device import OnDevice
 from decentral.runner.running.attempt import Attempt
+from tests.cases import hood_of
 from tests.kernels.gpu import strict
 
 AGENTS, FEATURES = 6, 7
@@ -47,9 +52,9 @@ JOBS = {
 }
 
 
-def run(job, device, folder, agents=AGENTS):
+def run(job, device, folder, agents=AGENTS, ranks=None):
     keys = {"graph": f"complete:{agents}", "device": device, "out": str(folder), "extrapolate": False}
-    return decentral.run(decentral.configure(**job | keys), ranks=Ranks(), try_remedies=False)
+    return decentral.run(decentral.configure(**job | keys), ranks=ranks or Ranks(), try_remedies=False)
 
 
 def assert_same_trace(found, expected, rtol=1e-6):
@@ -87,6 +92,18 @@ def test_poisoned_host_rows_leave_the_trace_of_the_cpu(cuda, no_search, poison, 
     assert expected.status == ("target" if "target" in JOBS[name] else "finished")
 
 
+@pytest.mark.mpi
+@pytest.mark.parametrize("name", ["logistic", "worst at the target"])
+def test_so_do_they_on_ranks(cuda, no_search, poison, tmp_path, name):
+    ranks = Ranks.start()
+    folder = ranks.all_gather(str(tmp_path))[0]
+    expected = run(JOBS[name], "cpu", folder, ranks=ranks)
+    poison()
+    found = run(JOBS[name], "cuda", folder, ranks=ranks)
+    if ranks.rank == 0:
+        assert_same_trace(found, expected)
+
+
 @pytest.mark.parametrize("name", ["logistic", "softmax", "nonconvex", "l1"])
 def test_the_set_up_of_large_data_and_small_blocks_change_nothing(cuda, no_search, monkeypatch, tmp_path, name):
     job = JOBS[name] | {"algorithm": {"name": "nids"}}
@@ -105,6 +122,33 @@ def test_the_suspects_of_many_agents_are_found_on_the_device(cuda, no_search, po
     expected = run(job, "cpu", tmp_path, agents=20)
     poison()
     assert_same_trace(run(job, "cuda", tmp_path, agents=20), expected)
+
+
+def test_the_time_of_queued_rounds_is_shared_among_their_rows(cuda, no_search, monkeypatch, tmp_path):
+    """Each round leaves a second of work in the queue, and only a wait moves the clock."""
+    clock = SimpleNamespace(now=0.0, queued=0)
+    method = type(algorithms.build({"name": "nids"}))
+    make_round, synchronize = method.round, strict.synchronize
+
+    def queue(*arguments):
+        clock.queued += 1
+        return make_round(*arguments)
+
+    def wait():
+        clock.now = float(clock.queued)
+        synchronize()
+
+    def start(attempt):
+        clock.now = clock.queued = 0
+        return run_attempt(attempt)
+
+    run_attempt = Attempt.run
+    monkeypatch.setattr(Attempt, "run", start)
+    monkeypatch.setattr(method, "round", queue)
+    monkeypatch.setattr(strict, "synchronize", wait)
+    monkeypatch.setattr("decentral.runner.running.attempt.time", SimpleNamespace(perf_counter=lambda: clock.now))
+    trace = run(JOBS["logistic"] | {"rounds": 40}, "cuda", tmp_path).trace
+    np.testing.assert_allclose(trace["seconds"], trace["round"])
 
 
 @pytest.mark.parametrize("name", ["logistic", "softmax"])
@@ -128,9 +172,7 @@ def test_rows_download_no_model_and_share_their_waits(cuda, no_search, monkeypat
     assert not [shape for shape in fetched if len(shape) > 1 and shape[-1] == outcome.x.shape[1]]
 
 
-@pytest.mark.parametrize("sizes", [[5, 5, 5], [1, 40, 3, 17, 8], [2, 1] * 512], ids=["equal", "skewed", "many"])
-@pytest.mark.parametrize("kind", [Logistic, LeastSquares, Softmax])
-def test_full_gradients_take_few_operations_for_any_sizes(cuda, monkeypatch, kind, sizes):
+def losses_and_models(kind, sizes):
     rng = np.random.default_rng(1)
     X = rng.normal(size=(sum(sizes), 3))
     ptr = np.append(0, np.cumsum(sizes))
@@ -138,7 +180,27 @@ def test_full_gradients_take_few_operations_for_any_sizes(cuda, monkeypatch, kin
         host = Softmax(X, rng.integers(4, size=len(X)), ptr, 4)
     else:
         host = kind(X, rng.choice([-1.0, 1.0], len(X)), ptr)
-    x = rng.normal(size=(host.n, host.d))
+    return host, rng.normal(size=(host.n, host.d))
+
+
+@pytest.mark.parametrize("kind", [Logistic, LeastSquares, Softmax])
+def test_the_passes_of_the_test_of_accuracy_equal_those_of_the_cpu(cuda, monkeypatch, kind):
+    monkeypatch.setattr(sides, "DEVICE_BLOCK", 50)
+    host, x = losses_and_models(kind, [9, 30])
+    model, step = x.reshape(2, -1, 3)
+
+    def passes(problem):
+        sums = linear_objective.of_problem(problem, None, 0.1, False, hood_of(nx.path_graph(2))).sums
+        return sums.gradient(model), sums.hessian_times(step), sums.moments(model), sums.reach(step)
+
+    for found, expected in zip(passes(host.to_device(cuda)), passes(host), strict=True):
+        np.testing.assert_allclose(found, expected, rtol=1e-12)
+
+
+@pytest.mark.parametrize("sizes", [[5, 5, 5], [1, 40, 3, 17, 8], [2, 1] * 512], ids=["equal", "skewed", "many"])
+@pytest.mark.parametrize("kind", [Logistic, LeastSquares, Softmax])
+def test_full_gradients_take_few_operations_for_any_sizes(cuda, monkeypatch, kind, sizes):
+    host, x = losses_and_models(kind, sizes)
     moved = host.to_device(cuda)
     operations = []
     monkeypatch.setattr(strict, "work", lambda: operations.append(1))
