@@ -43,7 +43,7 @@ FUNCTIONS = tuple(ARGUMENTS)
 UFUNCS = (
     np.absolute, np.add, np.bitwise_or, np.divide, np.equal, np.exp, np.greater, np.invert, np.isfinite, np.matmul, np.maximum, np.minimum,
     np.multiply, np.negative, np.power, np.sqrt, np.subtract, np.bitwise_and, np.left_shift, np.less, np.right_shift,
-    np.fmax, np.log, np.logaddexp, np.not_equal, np.square,
+    np.floor_divide, np.fmax, np.log, np.logaddexp, np.not_equal, np.square,
 )  # fmt: skip
 
 
