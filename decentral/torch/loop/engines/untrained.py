@@ -41,7 +41,7 @@ class Announcements:
             bucket.untrained = bucket.zeros(1, 1, torch.bool).fill_(True).expand(bucket.replicas.shape)
 
     def find(self, bucket: Bucket) -> Array:
-        """Unmask the entries that this rank has begun to train, and return them on the CPU.
+        """Unmask the entries that this rank has begun to train, and return their bitmap on the CPU.
 
         On a GPU, the result is complete once the bucket has been sent.
         """
@@ -55,18 +55,18 @@ class Announcements:
             news |= ~of_neighbor
         news &= untrained[0]
         untrained[0] ^= news
-        array = tensors.as_array(news.view(torch.uint8))
         if self._device is None:
-            return array
-        return self._device.start_fetch(array)
+            return np.packbits(news.numpy())
+        bits = torch.nn.functional.pad(news.view(torch.uint8), (0, -len(news) % 8)).view(-1, 8)
+        shifts = torch.arange(7, -1, -1, dtype=torch.uint8, device=bits.device)
+        return self._device.start_fetch(tensors.as_array((bits << shifts).sum(dim=1, dtype=torch.uint8)))
 
-    def send(self, bucket: Bucket, news: Array, where: str) -> Callable[[], None]:
+    def send(self, bucket: Bucket, own: Array, where: str) -> Callable[[], None]:
         """Announce a result of `find`. The returned function waits for the announcements of the others."""
         untrained, bitmaps = bucket.untrained, self._bitmaps[bucket]
         assert untrained is not None
         is_open = [row.any() for row in bitmaps]
         partners = [agent for agent in self._channels if is_open[0] or is_open[self._rows[agent]]]
-        own = np.packbits(news)
         bitmaps[0] &= ~own
         message = b""
         if own.any():
