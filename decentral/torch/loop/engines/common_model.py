@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from itertools import chain
 from typing import Any
 
@@ -117,8 +117,9 @@ class CommonModelEngine(GossipEngine):
                     self.siblings.broadcast(row, bucket.lane)
 
     def _arrays(self) -> dict[str, Any]:
+        """The residuals and the messages belong to their buckets, so a training keeps its cuts if it moves to another device."""
         layers = [layer.tensors for bucket in self._buckets() for layer in bucket.layers]
-        return {"orders": [one.order for one in self._distinct], "layers": layers}
+        return {"orders": [one.order for one in self._distinct], "layers": layers, "cuts": asdict(self._cuts)}
 
     def _load_arrays(self, state: dict[str, Any]) -> None:
         own = self._arrays()

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
@@ -22,13 +22,12 @@ import torch
 from decentral.algorithms.inner_dual import LocalGains
 from decentral.compressors.eden import Eden
 from decentral.errors import DivergedError, NonFiniteError
-from decentral.kernels import primal_dual as passes
-from decentral.kernels.entry_gains import WITHDRAWN
 from decentral.logs import byte_text
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.choice.traits import traits_of
 from decentral.torch.loop.engines.base import Engine
-from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer, Piece, divide
+from decentral.torch.loop.engines.bucket_gains import gains_of
+from decentral.torch.loop.engines.gossip_buckets import Bucket, Cuts, Layer, Piece, divide
 from decentral.torch.loop.engines.untrained import Announcements
 from decentral.torch.loop.model.parameters import Exchanged, check_sizes, distinct
 from decentral.torch.loop.model.shadow import Shadow
@@ -99,6 +98,9 @@ class GossipEngine(Engine):
         correction.track(self._distinct, team.ranks.size, _rules_of(self.method))
         depth = max(1, *team.ranks.all_gather(correction.depth))
         correction.exchanged_depth = (saved or {}).get("depth", depth)
+        self._cuts = Cuts.suiting(self._distinct, self._home)
+        if saved and "cuts" in saved:
+            self._cuts = Cuts(**saved["cuts"])
         if self.hood.m:
             self._counts = team.open_channel(1)
             self._allocate()
@@ -122,10 +124,8 @@ class GossipEngine(Engine):
         self.hood.stay_in_background()
 
     def _allocate(self) -> None:
-        dtype = getattr(torch, self.hood.dtype.name)
-        self.whole_parts = divide(
-            self._distinct, self.gossip.parts, self.siblings.size, dtype, self._home, self.bucket_type
-        )
+        new_bucket = partial(self.bucket_type, getattr(torch, self.hood.dtype.name), self._home)
+        self.whole_parts = divide(self._distinct, self.gossip.parts, self.siblings.size, self._cuts, new_bucket)
         self.parts = [[bucket for bucket in part if bucket.lane == self.siblings.lane] for part in self.whole_parts]
         messages = count()
         for bucket in self._buckets():
@@ -237,26 +237,10 @@ class GossipEngine(Engine):
         no_gains = LocalGains(by_block, tensors.as_array(bucket.zeros(1, bucket.width)), by_block)
         return layer.gossip.send(state, tensors.as_array(bucket.replicas[:1]), no_gains, cycle, self.hood)
 
-    @contextmanager
-    def _gains(self, bucket: Bucket, layer: int) -> Iterator[LocalGains]:
-        """Yield what the optimizers report for a layer. One without a second moment leaves the exponents at 0."""
-        gains = bucket.zeros(1, bucket.blocks)
-        if self.gossip.has_exponents or self.method.common:
-            gains.fill_(WITHDRAWN)
-        seconds = {}
-        targets, sources = [], []
-        for piece in bucket.pieces:
-            dual = self._dual(piece.parameter, layer)
-            if dual is not None and dual.factor:
-                targets.append(gains[0, piece.blocks])
-                sources.append(dual.gain_of(piece.span))
-                seconds[piece.parameter] = dual.moments().second
-        tensors.copy_all(targets, sources)
-        if not self.gossip.has_exponents:
-            yield LocalGains(tensors.as_array(gains), None, None)
-            return
-        with bucket.row(seconds.get) as v:
-            yield LocalGains(tensors.as_array(gains), tensors.as_array(v), tensors.as_array(_mean_roots(bucket, v)))
+    def _gains(self, bucket: Bucket, layer: int) -> AbstractContextManager[LocalGains]:
+        duals = [self._dual(piece.parameter, layer) for piece in bucket.pieces]
+        has_exponents = self.gossip.has_exponents
+        return gains_of(bucket, duals, has_exponents, can_withdraw=has_exponents or self.method.common)
 
     def _note_failure(self, bucket: Bucket) -> None:
         parameters = [piece.parameter for piece in bucket.pieces]
@@ -375,7 +359,8 @@ class GossipEngine(Engine):
         return shadow.in_place(self._last_sent)
 
     def poll(self, shadow: Shadow) -> None:
-        self.hood._hand_over()  # Without a background thread, the second stage of a mean waits for this.
+        with gpus.using(self._gpu):
+            self.hood._hand_over()  # Without a background thread, the second stage of a mean waits for this.
 
     def _last_sent(self, name: str) -> torch.Tensor:
         """Return a parameter as the neighbors know it. With K parts, its entries are up to K exchanges old."""
@@ -459,16 +444,6 @@ def _rules_of(method: Any) -> tuple[Rule, ...]:
         swings = not method.common and method.parts * method.local_steps > 1
         return (*STOCK_RULES, MeasuredRule(swings))
     return STOCK_RULES
-
-
-def _mean_roots(bucket: Bucket, v: torch.Tensor) -> torch.Tensor:
-    """Return the mean of √v in each block of a bucket, without the padding."""
-    roots = bucket.zeros(1, bucket.blocks, torch.float32)
-    no_limit = tensors.as_array(bucket.zeros(1, bucket.blocks).fill_(torch.inf))[0]
-    second, out = tensors.as_array(v)[0], tensors.as_array(roots)[0]
-    for piece in bucket.pieces:
-        passes.gain(second[piece.columns], no_limit[piece.blocks], out[piece.blocks], 1.0, 1.0)
-    return roots.to(bucket.dtype)
 
 
 def _copy_columns(sources: list[torch.Tensor], targets: list[torch.Tensor], rows: list[int]) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from math import inf
 from operator import attrgetter
 from typing import Any, cast
 
@@ -27,7 +28,7 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
-from decentral.torch.loop.model.parameters import Exchanged, Span
+from decentral.torch.loop.model.parameters import Exchanged, Span, spans_of
 
 BUCKET = 1 << 19
 """On a CPU, a bucket is filled until it holds at least this many entries."""
@@ -210,19 +211,40 @@ class Bucket:
         return change
 
 
+@dataclass(frozen=True)
+class Cuts:
+    """The sizes that decide which entries share a bucket.
+
+    Attributes:
+        bucket: A bucket is filled until it holds this many entries.
+        large: A tensor of this size has its own buckets.
+        pieces: The largest size of each parameter's pieces, by its name.
+    """
+
+    bucket: int
+    large: float
+    pieces: dict[str, int]
+
+    @classmethod
+    def suiting(cls, parameters: list[Exchanged], home: torch.device) -> Cuts:
+        pieces = {one.name: one.longest_span for one in parameters}
+        if home.type == "cuda":
+            return cls(BUCKET_ON_GPU, inf, pieces)
+        return cls(BUCKET, LARGE * BUCKET, pieces)
+
+
 def divide(
-    parameters: list[Exchanged], parts: int, lanes: int, dtype: torch.dtype, home: torch.device, kind: type[Bucket]
+    parameters: list[Exchanged], parts: int, lanes: int, cuts: Cuts, new_bucket: Callable[[int], Bucket]
 ) -> list[list[Bucket]]:
-    """Return the buckets of each part, without layers."""
-    size = BUCKET_ON_GPU if home.type == "cuda" else BUCKET
+    """Return the buckets of each part, without layers. `new_bucket` makes an empty one for a lane."""
     buckets: list[list[Bucket]] = [[] for _ in range(parts)]
     filling: dict[tuple[int, Exchanged | None], Bucket] = {}
     ends = _ends_of_shares(BLOCK * sum(one.blocks for one in parameters), parts, lanes)
-    for number, (share, one, span) in enumerate(_ranges(parameters, ends)):
+    for number, (share, one, span) in enumerate(_ranges(parameters, cuts, ends)):
         part, lane = divmod(share, lanes)
-        key = share, one if home.type == "cpu" and one.size >= LARGE * size else None
-        if key not in filling or filling[key].width >= size:
-            filling[key] = kind(dtype, home, lane)
+        key = share, one if one.size >= cuts.large else None
+        if key not in filling or filling[key].width >= cuts.bucket:
+            filling[key] = new_bucket(lane)
             buckets[part].append(filling[key])
         filling[key].add(one, span, number)
     return buckets
@@ -237,11 +259,11 @@ def _ends_of_shares(d: int, parts: int, lanes: int) -> list[int]:
     return ends
 
 
-def _ranges(parameters: list[Exchanged], ends: list[int]) -> Iterator[tuple[int, Exchanged, Span]]:
+def _ranges(parameters: list[Exchanged], cuts: Cuts, ends: list[int]) -> Iterator[tuple[int, Exchanged, Span]]:
     """Yield the parameters' spans with the number of their share. A span is cut where a share ends."""
     offset = 0
     for one in parameters:
-        for span in one.spans:
+        for span in spans_of(one.size, cuts.pieces.get(one.name, one.longest_span)):
             begin = span.begin
             while begin < span.end:
                 share = bisect_right(ends, offset + begin)

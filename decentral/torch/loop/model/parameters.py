@@ -57,6 +57,10 @@ class Span:
         return -(-self.size // BLOCK)
 
 
+def spans_of(size: int, longest: int) -> list[Span]:
+    return [Span(begin, min(begin + longest, size)) for begin in range(0, size, longest)]
+
+
 class Exchanged:
     """A tensor that is exchanged between ranks, presented without a copy as a flat vector that is split into ranges.
 
@@ -75,8 +79,8 @@ class Exchanged:
         self.gpu = tensors.gpu_of(tensor)
         self.size = tensors.real(tensor).numel()
         self.blocks = -(-self.size // BLOCK)
-        longest = PIECE_ON_GPU if tensor.is_cuda else PIECE
-        self.spans = [Span(begin, min(begin + longest, self.size)) for begin in range(0, self.size, longest)]
+        self.longest_span = PIECE_ON_GPU if tensor.is_cuda else PIECE
+        self.spans = spans_of(self.size, self.longest_span)
 
     def zeros(self, size: int, dtype: torch.dtype | None = None) -> torch.Tensor:
         """Return a vector of zeros on the device of the method's state, by default in the dtype of that state."""

@@ -287,9 +287,12 @@ class AdamRule(Rule):
         if moments.second is None:
             out.zero_()
             return
-        scales = dual.factor * moments.scale, dual.factor / dual.progress.weight**0.5
         with dual.parameter.array(moments.second, span) as second:
-            passes.gain(second, dual.arrays[1][span.blocks], tensors.as_array(out), *scales)
+            passes.gain(second, dual.arrays[1][span.blocks], tensors.as_array(out), *self.scales(dual, moments))
+
+    def scales(self, dual: Dual, moments: Moments) -> tuple[float, float]:
+        """Return the two numbers that `primal_dual.gain` takes."""
+        return dual.factor * moments.scale, dual.factor / dual.progress.weight**0.5
 
 
 def _correct(pairs: list[tuple[Dual, torch.Tensor | None]], numbers: passes.Numbers) -> None:
