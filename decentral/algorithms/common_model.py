@@ -3,7 +3,8 @@
 A part is cut into equal ranges, of which agent a averages range a. The ranges belong to agents and not to ranks, so the
 results and the checkpoints do not depend on the placement.
 
-The array operations here define the results. With `eden` on a CPU, kernels/common_model.h computes each pass without temporaries.
+The array operations here define the results. With `eden`, kernels/common_model.h and cuda/common_model.cu compute each pass
+without temporaries. On a GPU, all arrays stay there.
 """
 
 from __future__ import annotations
@@ -59,13 +60,14 @@ class Ranges:
 
     codec: Codec
     size: int
-    hood: Neighborhood
+    agents: int
+    dtype: Any
     relative = True
 
     @cached_property
     def blocks(self) -> int:
         """The blocks of a range."""
-        return -(-self.size // (BLOCK * self.hood.graph.n_agents))
+        return -(-self.size // (BLOCK * self.agents))
 
     @cached_property
     def width(self) -> int:
@@ -77,7 +79,7 @@ class Ranges:
 
     @cached_property
     def nbytes(self) -> int:
-        return self.count * self.codec.nbytes(self.width, self.hood.dtype)
+        return self.count * self.codec.nbytes(self.width, self.dtype)
 
     @cached_property
     def share(self) -> float:
@@ -92,9 +94,9 @@ class Ranges:
 
     def has_kernels(self, rows: Array) -> bool:
         """Return whether the fused kernels can work on this array."""
-        if kernels.eden is None or type(self.codec) is not Eden or self.width % BLOCK:
+        if type(self.codec) is not Eden or self.width % BLOCK or rows.strides[1] != rows.dtype.itemsize:
             return False
-        return isinstance(rows, np.ndarray) and rows.flags.aligned and rows.strides[1] == rows.itemsize
+        return not isinstance(rows, np.ndarray) or (kernels.eden is not None and rows.flags.aligned)
 
     def cut(self, rows: Array, width: int) -> Array:
         """Return an array with a row of this width for each range of each of the rows."""
@@ -112,8 +114,11 @@ class Ranges:
     def encode_difference(self, x: Agents, common: Agents, key: Key) -> Array:
         if not self.has_kernels(x):
             return self.encode(x - common, key)
+        payloads: Array = namespace(x).empty((len(x), self.count, self.nbytes // self.count), np.uint8)
+        if device := kernels.device_of(x):
+            device.common_send(*key.constants, key.ids, x, common, payloads, self.bits)
+            return payloads.reshape(len(x), -1)
         seeds = self._key_of_ranges(key).words(1).reshape(len(x), self.count)
-        payloads = np.empty((len(x), self.count, self.nbytes // self.count), np.uint8)
         refused = []
         for i in range(len(x)):
             if not kernels.eden.common_send(seeds[i], x[i], common[i], payloads[i], self.width, self.bits):
@@ -123,13 +128,13 @@ class Ranges:
         return payloads.reshape(len(x), -1)
 
     def _key_of_ranges(self, key: Key) -> Key:
-        ids = self.hood.agents[:, None] * self.count + np.arange(self.count)
-        return replace(key, ids=self.hood.give(ids.ravel()))
+        numbers = namespace(key.ids).asarray(np.arange(self.count))
+        return replace(key, ids=(key.ids[:, None] * self.count + numbers).reshape(-1))
 
     def decode(self, payloads: Array, d: int | None = None, dtype: Any = None) -> Array:
         """Return the entries of the consecutive ranges in each row of payloads: the first d, or all with their padding."""
         by_range = payloads.copy().reshape(-1, self.nbytes // self.count)
-        values = self.codec.decode(by_range, self.width, self.hood.dtype)
+        values = self.codec.decode(by_range, self.width, self.dtype)
         if self.share != 1:
             values *= self.share
         return values.reshape(len(payloads), -1)[:, :d]
@@ -169,7 +174,7 @@ class CommonModel:
         blocks = blocks_of(columns)
         ranges = self._ranges(columns.stop - columns.start, hood)
         word = entry_gains.word_of(k // self.parts)
-        owners = hood.agents[hood.agents < ranges.count]
+        owners = hood.give(hood.agents[hood.agents < ranges.count])
         residual = self._share(s.residual, k, ranges.width)[: len(owners)]
 
         q = hood.to_neighbors(cast(Codec, ranges), x[:, columns], k, minus=s.common[:, columns], t=self.number)  # (10)
@@ -180,24 +185,18 @@ class CommonModel:
             words = entry_gains.words_of(own.v, own.roots, blocks, word, own.unbias)  # (6)
             fields.append(ranges.cut(words, ranges.blocks))
             by_range = ranges.cut(s.exponents[:1, WORDS * blocks.start : WORDS * blocks.stop], WORDS * ranges.blocks)
-            of_owners.append(np.take(by_range, hood.give(owners), axis=0))
-        if hood.device is not None:
-            of_owners[0] = residual.copy()  # It must be contiguous.
-            on_host = hood.fetch(*fields, *of_owners)
-            fields, of_owners = on_host[: len(fields)], on_host[len(fields) :]
+            of_owners.append(np.take(by_range, owners, axis=0))
         key = Key(hood.seed, Purpose.AGENT_MESSAGE + 16, k, owners, self.number)
         averager = Averager(ranges, key, word, *of_owners, tally=hood.tally)
         wait = hood.start_by_ranges([one.reshape(hood.n, ranges.count, -1) for one in fields], averager.reply, k)
 
         def receive() -> None:
-            payload, gains, *words = [hood.give(one.reshape(1, -1)) for one in wait()]
+            payload, gains, *words = [one.reshape(1, -1) for one in wait()]
             count = blocks.stop - blocks.start
             self._share(s.received, k, ranges.nbytes)[...] = payload
             s.gains[:, blocks] = gains[:, :count]
             if s.exponents is not None:
                 entry_gains.store_words(s.exponents.view(np.uint32), blocks, word, words[0][:, :count])
-            if hood.device is not None:
-                residual[...] = hood.give(averager.residual)
 
         return receive
 
@@ -237,9 +236,10 @@ class CommonModel:
             part.apply()
 
     def _ranges(self, size: int, hood: Neighborhood) -> Ranges:
+        codec = self.codec
         if hood.graph.n_agents == 1:  # Nothing is sent, so nothing is lost.
-            return Ranges(PLAIN, size, hood)
-        return Ranges(self.codec, size, hood)
+            codec = PLAIN
+        return Ranges(codec, size, hood.graph.n_agents, hood.dtype)
 
     def _share(self, array: Agents, k: int, width: int) -> Agents:
         """Return the first columns of the share that belongs to the part of exchange k."""
@@ -285,6 +285,11 @@ class Pull:
     def apply_fused(self) -> None:
         ranges = self.ranges
         received = self.received.reshape(ranges.count, -1)
+        if device := kernels.device_of(self.dual):
+            inputs = self.sent, received, self.gains, self.exponents, self.mask
+            models = self.x, self.common, self.momentum, self.dual
+            device.common_pull(*inputs, *models, ranges.bits, ranges.share, self.outer_momentum)
+            return
         shared = self.gains[0], _words(self.exponents, 0), _row(self.mask, 0)
         numbers = ranges.width, ranges.bits, ranges.share, self.outer_momentum
         for i, sent in enumerate(self.sent):
@@ -295,7 +300,7 @@ class Pull:
 
 @dataclass
 class Averager:
-    """Computes (11) and (12) on the CPU, perhaps in another thread.
+    """Computes (11) and (12), perhaps in another thread and on another CUDA stream.
 
     Its arrays have a row for each own range. Nothing else may use them until the exchange has been received.
     """
@@ -309,31 +314,53 @@ class Averager:
 
     def reply(self, payloads: Array, gains: Array, words: Array | None = None) -> list[Array]:
         """Return the means of these fields, whose first axis has the agents, and update `residual`."""
-        mean_gains = _mean(gains)  # (11)
-        mean_gains[(gains == entry_gains.WITHDRAWN).any(axis=0)] = 0
-        fields = [mean_gains]
-        if self.exponents is not None:
-            fields.append(entry_gains.mean_words(words))
-            entry_gains.store_words(self.exponents.view(np.uint32), slice(None), self.word, fields[-1])
-        average = self._average
-        if self.ranges.has_kernels(self.residual) and self.tally is None:
-            average = self._average_fused
-        return [average(payloads, mean_gains.astype(self.residual.dtype)), *fields]
+        is_fused = self.ranges.has_kernels(self.residual) and self.tally is None
+        if is_fused and kernels.device_of(payloads):
+            return self._reply_on_gpu(payloads, gains, words)
+        mean_gains, *mean_words = self.means(gains, words)
+        average = self._average_fused if is_fused else self.average
+        return [average(payloads, mean_gains.astype(self.residual.dtype)), mean_gains, *mean_words]
 
-    def _average(self, payloads: Array, gains: Array) -> Array:
+    def means(self, gains: Array, words: Array | None) -> list[Array]:
+        """Return the means (11), and store that of the words in `exponents`."""
+        mean_gains = _mean(gains)
+        np.copyto(mean_gains, 0, where=(gains == entry_gains.WITHDRAWN).max(axis=0))
+        if self.exponents is None:
+            return [mean_gains]
+        mean_words = entry_gains.mean_words(words)
+        entry_gains.store_words(self.exponents.view(np.uint32), slice(None), self.word, mean_words)
+        return [mean_gains, mean_words]
+
+    def average(self, payloads: Array, gains: Array) -> Array:
         shape = self.residual.shape
         G = entry_gains.by_entry(gains, self.exponents)[:, : shape[1]]
         changes = self.ranges.decode(payloads)
         exact = _mean(changes).reshape(shape)
-        limit = np.sqrt(_mean(np.square(changes, out=changes))).reshape(shape)  # A gain may fall almost to 0.
-        feedback = np.divide(self.residual, G, out=np.zeros_like(exact), where=G > 0)
-        v = encodable(exact + feedback.clip(-limit, limit))
+        changes *= changes
+        limit = np.sqrt(_mean(changes)).reshape(shape)  # A gain may fall almost to 0.
+        feedback = np.zeros_like(exact)
+        with np.errstate(divide="ignore", invalid="ignore"):
+            np.copyto(feedback, self.residual / G, where=G > 0)
+        v = encodable(exact + np.minimum(np.maximum(feedback, -limit), limit))
         payload = self.ranges.codec.encode(v, self.key)  # (12)
         q = self.ranges.decode(payload)
         self.residual += G * (exact - q)
         if self.tally is not None:
-            self.tally.of_agents[: len(v)] += squared_norms(v - q)
+            errors = squared_norms(v - q)
+            if device := kernels.device_of(errors):
+                errors = device.namespace.asnumpy(errors)
+            self.tally.of_agents[: len(v)] += errors
         return payload
+
+    def _reply_on_gpu(self, payloads: Array, gains: Array, words: Array | None) -> list[Array]:
+        device = kernels.device_of(payloads)
+        fields = payloads, gains, words
+        means = [None if one is None else device.empty(one.shape[1:], one.dtype) for one in fields]
+        numbers = self.word, self.ranges.bits, self.ranges.share
+        device.common_average(
+            *self.key.constants, self.key.ids, *fields, self.exponents, self.residual, *means, *numbers
+        )
+        return [one for one in means if one is not None]
 
     def _average_fused(self, payloads: Array, gains: Array) -> Array:
         replies = np.empty(payloads.shape[1:], np.uint8)

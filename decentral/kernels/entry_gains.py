@@ -154,7 +154,7 @@ def words_of(v: Array, roots: Array, blocks: slice, word: int, unbias: float) ->
 
 def mean_words(words: Array) -> Array:
     """Return the words of the mean codes over the first axis, rounded up."""
-    shifts = 4 * np.arange(PER_WORD, dtype=np.uint32)
+    shifts = kernels.namespace(words).asarray(4 * np.arange(PER_WORD, dtype=np.uint32))
     totals = ((words[..., None] >> shifts) & LARGEST_CODE).sum(axis=0)
     means = (totals + len(words) - 1) // len(words)
     return (means << shifts).sum(axis=-1).astype(np.uint32)

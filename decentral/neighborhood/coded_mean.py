@@ -63,9 +63,11 @@ def rounded_mean(rows: Array) -> Array:
 def encodable(values: Array) -> Array:
     """Return values that no compressor refuses, which one rank could not do alone. All then see that the models blow up."""
     limit = LARGEST_SCALE / 2**16
-    if -limit <= values.min() and values.max() <= limit:
+    if isinstance(values, np.ndarray) and -limit <= values.min() and values.max() <= limit:  # A GPU would have to wait.
         return values
-    return np.nan_to_num(values).clip(-limit, limit)
+    bounded: Array = np.minimum(np.maximum(values, -limit), limit)
+    np.copyto(bounded, 0, where=~np.isfinite(bounded))
+    return bounded
 
 
 def cut_width(up: Any, back: Any, d: int) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -129,7 +130,8 @@ class Means(Traffic):
     ) -> Callable[[], list[Array]]:
         """Start a reduction in which agent a receives range a of all messages, and sends its result to all agents.
 
-        This call is COLLECTIVE over all ranks, and counts the traffic as `mean` does. All arrays are on the CPU.
+        This call is COLLECTIVE over all ranks, and counts the traffic as `mean` does. All arrays are on the device of
+        `fields`. On a GPU, `reduce` may run on another stream, after the work that was queued before this call.
 
         Args:
             fields: The contents of the local agents' messages. Each has the shape (n, ranges, width), with at most N ranges.
@@ -140,22 +142,23 @@ class Means(Traffic):
         Returns:
             A function that waits for the reduced fields, each with the shape (ranges, width).
         """
-        record = np.dtype([(str(number), field.dtype, field.shape[2:]) for number, field in enumerate(fields)])
+        types = [field.dtype for field in fields]
+        ends = list(accumulate(field.shape[2] * field.dtype.itemsize for field in fields))
 
         def pack(arrays: list[Array]) -> Array:
             return np.concatenate([array.view(np.uint8) for array in arrays], axis=-1)
 
         def unpack(packed: Array) -> list[Array]:
-            records = packed.view(record)[..., 0]
-            return [records[name].copy() for name in record.names or ()]
+            places = zip(pairwise([0, *ends]), types, strict=True)
+            return [packed[..., begin:end].copy().view(dtype) for (begin, end), dtype in places]
 
         messages = pack(fields)
         self._round = k
+        wait = self._queue_ranges(messages, lambda packed: pack(reduce(*unpack(packed))))  # A GPU may refuse them.
         for down in False, True:
             self._count(HEADER + messages[0].nbytes, 8 * messages[0].nbytes, down)
         self.vectors += 1
         self.begun += 1
-        wait = self._queue_ranges(messages, lambda packed: pack(reduce(*unpack(packed))))
         self._hand_over()
         return lambda: unpack(wait())
 

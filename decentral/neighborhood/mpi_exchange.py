@@ -438,4 +438,4 @@ class SomeRows(Swap):
 
 def contiguous(rows: Array) -> Any:
     """Return row indices as a slice if they are consecutive, and otherwise unchanged."""
-    return slice(int(rows[0]), int(rows[-1]) + 1) if (np.diff(rows) == 1).all() else rows
+    return slice(int(rows[0]), int(rows[-1]) + 1) if len(rows) and (np.diff(rows) == 1).all() else rows

@@ -9,11 +9,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from decentral.neighborhood.coded_mean import CodedMean, in_order, sum_by_columns
+from decentral.neighborhood.mpi_exchange import contiguous
 from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.state import Array
 from decentral.transport import overhead
@@ -22,6 +23,9 @@ from decentral.transport.endpoint import Endpoint
 from decentral.transport.fragments import Parcel
 from decentral.transport.mpi import in_flight
 from decentral.transport.tags import Tag
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
 
 STAGES = 2
 """A mean has at most this many stages, which share the requests that a courier may post."""
@@ -71,11 +75,14 @@ class AllToAll:
     def abandon(self) -> None:
         self.endpoint.courier.abandon()
 
+    def _buffer(self, rows: int, columns: int, dtype: Any) -> Array:
+        return np.empty((rows, columns), dtype)
+
     def _exchange_rows(self, outgoing: list[Array]) -> Array:
         """Send each rank its entry of `outgoing`, and return the array into which the rows of all ranks arrive."""
         counts = self._senders.counts
         own = outgoing[self._own]
-        rows = np.empty((counts.sum(), own.shape[1]), own.dtype)
+        rows = self._buffer(counts.sum(), own.shape[1], own.dtype)
         incoming = np.split(rows, np.cumsum(counts)[:-1])
         incoming[self._own][...] = own
         for rank in self._others:
@@ -187,7 +194,10 @@ class ColumnMean(AllToAll):
 
 
 class RangesOfAgents(AllToAll):
-    """The transfer of `Neighborhood.start_by_ranges`. `messages` has the shape (n, ranges, bytes)."""
+    """The transfer of `Neighborhood.start_by_ranges`. `messages` has the shape (n, ranges, bytes), and is on the host.
+
+    If the results go to a `device`, they arrive in pinned memory.
+    """
 
     def __init__(
         self,
@@ -196,25 +206,35 @@ class RangesOfAgents(AllToAll):
         senders: Senders,
         messages: Array,
         reduce: Callable[[Array], Array],
+        device: Device | None = None,
     ):
         super().__init__(endpoint, senders)
         self._hood = hood
+        self._device = device
         self.rows_tag = Tag.FIRST_OF_RANGES + 2 * (endpoint.serial % 500)
         self.sums_tag = self.rows_tag + 1
         agents, ranges, size = messages.shape
-        self._ranges = [np.flatnonzero(hood.placement[:ranges] == rank) for rank in range(endpoint.ranks)]
-        self._replies = [np.empty((len(own), size), np.uint8) for own in self._ranges]
+        by_rank = [np.flatnonzero(hood.placement[:ranges] == rank) for rank in range(endpoint.ranks)]
+        self._order = contiguous(np.argsort(np.concatenate(by_rank)))
+        self._replies = self._buffer(ranges, size, np.uint8)
 
         def reply(rows: Array) -> Array:
             if not rows.size:
                 return np.empty((0, size), np.uint8)
             return reduce(rows.reshape(len(rows), -1, size))
 
-        outgoing = [messages[:, own].reshape(agents, -1) for own in self._ranges]
-        self._reduce_and_share(outgoing, self._replies, reply)
+        outgoing = [messages[:, contiguous(own)].reshape(agents, -1) for own in by_rank]
+        ends = np.cumsum([len(own) for own in by_rank])
+        self._reduce_and_share(outgoing, np.split(self._replies, ends[:-1]), reply)
+
+    def _buffer(self, rows: int, columns: int, dtype: Any) -> Array:
+        if self._device is None:
+            return super()._buffer(rows, columns, dtype)
+        nbytes = int(rows * columns * np.dtype(dtype).itemsize)
+        return self._device.buffer(nbytes, here=False).view(dtype).reshape(rows, columns)
 
     def result(self) -> Array:
         begun = time.monotonic()
         self.wait()
         self._hood.waited += time.monotonic() - begun
-        return np.concatenate(self._replies)[np.argsort(np.concatenate(self._ranges))]
+        return self._replies[self._order]  # type: ignore[no-any-return]

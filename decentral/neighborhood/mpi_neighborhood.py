@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import TransportError
+from decentral.kernels.side_stream import SideStream
 from decentral.neighborhood import mpi_means
 from decentral.neighborhood.coded_mean import CodedMean, divides_mean, rounded_mean, sum_decoded
 from decentral.neighborhood.means import Pending
@@ -56,6 +57,7 @@ class MPINeighborhood(Neighborhood):
     """
 
     transport = "persistent sends and receives"
+    _side_stream: SideStream | None = None
 
     def __init__(
         self,
@@ -210,7 +212,16 @@ class MPINeighborhood(Neighborhood):
         return partial(mpi_means.ColumnMean(self.endpoint, self._senders(self.who), payloads, mean).result, self.give)
 
     def _queue_ranges(self, messages: Array, reduce: Callable[[Array], Array]) -> Pending:
-        return mpi_means.RangesOfAgents(self.endpoint, self, self._senders(self.who), messages, reduce).result
+        start = partial(mpi_means.RangesOfAgents, self.endpoint, self, self._senders(self.who))
+        device = self.device
+        if device is None or isinstance(messages, np.ndarray):
+            return start(messages, reduce).result
+        if self._side_stream is None:
+            self._side_stream = SideStream(device)
+            thread_gpu.require(device)
+        on_host = self.take(messages)  # After this wait, the side stream may use all that the device has computed.
+        transfer = start(on_host, partial(self._side_stream.apply, reduce), device)
+        return lambda: device.give(transfer.result())
 
     def _payload_batches(self, message: Message) -> Iterator[Array]:
         """All-gather as many rows at a time as decode to `DECODED` bytes, or one. This call is COLLECTIVE."""

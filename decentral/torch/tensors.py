@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from decentral import kernels
+from decentral.kernels import gpu
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.torch import gpus
@@ -60,13 +61,22 @@ def select_device(t: torch.Tensor) -> None:
 
 
 def as_array(t: torch.Tensor) -> Array:
-    """Return a NumPy array, or a CuPy array through DLPack, that shares the tensor's memory."""
+    """Return a NumPy or CuPy array that shares the tensor's memory. Use the latter within `gpus.using`.
+
+    A step calls this for each tensor. DLPack would each time look up the streams of both libraries, which are the same.
+    """
     if not (t.is_cuda and _has_cupy()):
         return t.numpy()  # type: ignore[no-any-return]
-    from decentral.kernels import gpu
+    cupy, storage, size = gpu.cupy(), t.untyped_storage(), t.element_size()
+    memory = cupy.cuda.UnownedMemory(storage.data_ptr(), storage.nbytes(), storage, t.device.index)
+    pointer = cupy.cuda.MemoryPointer(memory, size * t.storage_offset())
+    strides = tuple([size * stride for stride in t.stride()])
+    return cupy.ndarray(tuple(t.shape), _numpy_type(t.dtype), pointer, strides)  # type: ignore[no-any-return]
 
-    with gpus.using(gpu_of(t)):
-        return gpu.cupy().from_dlpack(t)  # type: ignore[no-any-return]
+
+@cache
+def _numpy_type(dtype: torch.dtype) -> np.dtype:
+    return np.dtype(str(dtype).removeprefix("torch."))
 
 
 def local(t: torch.Tensor) -> torch.Tensor:

@@ -5,49 +5,23 @@ import tracemalloc
 import numpy as np
 import pytest
 
-import decentral
 from decentral import kernels
-from decentral.algorithms.common_model import CommonModel, CommonState, Ranges
-from decentral.algorithms.inner_dual import LocalGains
+from decentral.algorithms.common_model import Ranges
 from decentral.compressors.eden import Eden
 from decentral.errors import NonFiniteError, TransportError
+from tests.support.common_model import Exchanges
 
 pytestmark = pytest.mark.skipif(kernels.eden is None, reason="the kernels are not compiled")
 
 
-class Exchanges:
-    def __init__(self, agents, d, dtype="float32", bits=2, has_exponents=True, momentum=0.5):
-        experiment = decentral.configure(graph=f"complete:{agents}", problem="consensus", dtype=dtype)
-        self.hood = decentral.setup(experiment, formulas=True).hood
-        self.model = CommonModel(Eden(bits), 1.0, has_exponents, 2, momentum)
-        layout = self.model.layout(d, self.hood)
-        arrays = {name: np.zeros((agents, width), kind) for name, (width, kind) in layout.items()}
-        self.state = CommonState(common=np.zeros((agents, d), dtype), **arrays)
-        rng = np.random.default_rng(0)
-        self.x, self.dual, v = rng.standard_normal((3, agents, d), dtype)
-        gains = rng.random((agents, -(-d // 256)), dtype)
-        gains[:, 0] = 0
-        self.gains = LocalGains(gains, np.exp(4 * v), np.ones_like(gains))
-
-    def send(self, k):
-        self.model.send(self.state, self.x, self.gains, k, self.hood)()
-
-    def pull(self, k, mask=None):
-        self.model.pull(self.state, self.x, self.dual, k, self.hood, mask)
-
-    def arrays(self):
-        for k in range(4):
-            self.send(k)
-            self.pull(k)
-        self.model.pull(self.state, None, self.dual, 0, self.hood)
-        size = decentral.algorithms.parts.part_sizes(self.x.shape[1], 2)[0]
-        self.pull(0, mask=(np.arange(size)[None] % 3 > 0).astype(self.x.dtype))
-        return vars(self.state) | {"x": self.x, "dual": self.dual}
-
-
 @pytest.mark.parametrize(
     "case",
-    [(3, 2700), (5, 1100, "float64", 3), (4, 3072, "float32", 1, False, 0.0), (2, 600_001, "float32", 4)],
+    [
+        (3, 2700),
+        (5, 1100, "float64", Eden(3)),
+        (4, 3072, "float32", Eden(1), False, 0.0),
+        (2, 600_001, "float32", Eden(4)),
+    ],
     ids=["padding", "agents without a range", "block gains", "threads"],
 )
 def test_they_agree_with_numpy(case, monkeypatch):

@@ -175,7 +175,7 @@ def test_neighbors_apply_an_exchange_after_so_many_steps(delay):
 
 def test_a_withdrawn_gain_of_one_agent_is_a_common_gain_of_zero():
     hood = set_up({}).hood
-    ranges = Ranges(PLAIN, 2 * 256 * AGENTS, hood)
+    ranges = Ranges(PLAIN, 2 * 256 * AGENTS, AGENTS, hood.dtype)
     gains = np.ones((AGENTS, 1, 2), np.float32)
     gains[1, 0, 0] = WITHDRAWN
     payloads = PLAIN.encode(np.ones((AGENTS, ranges.width)), None).reshape(AGENTS, 1, -1)

@@ -107,6 +107,21 @@ template <int BITS> INLINE void write_block(const float *y, int count, u8 *scale
     if (lane == 0) store_word(scale_bytes, __float_as_uint(less(scale, SCALE_LIMIT) ? scale : SCALE_LIMIT));
 }
 
+/* Return this lane's entry of 32, whose codes begin at `codes`, of which `left` bytes are there. */
+template <int BITS> INLINE float read_entry(const u8 *codes, i64 left, float scale) {
+    const int lane = lane_of();
+    const u32 code = unpack_row<BITS>(lane < BITS ? load_word(codes + 4 * lane, left - 4 * lane) : 0);
+    float nearest = 0;
+#pragma unroll
+    for (u32 i = 0; i < 1 << (BITS - 1); i++) {
+        const float candidate = level<BITS>(i); /* Under a condition, `i` would become the variable `code`. */
+        nearest = code % (1 << (BITS - 1)) == i ? candidate : nearest;
+    }
+    return flip(mul(nearest, scale), code << (32 - BITS));
+}
+
+INLINE bool is_valid(float scale) { return at_most(0.0f, scale) && at_most(scale, SCALE_LIMIT); }
+
 /* x · HEADROOM, or the largest float of that sign if the product overflows. */
 INLINE float restored(float x) {
     const float product = mul(x, HEADROOM);
@@ -157,16 +172,9 @@ KERNEL eden_decode(const u8 *payload, Real *u, Real *out, Real step, i64 rows, i
     float *x = entries[warp_of()];
     for (int e = 0; e < size + tail; e += LANES) {
         const float scale = __uint_as_float(load_word(payload + 4 + 4 * (block + (e >= size))));
-        if (!(at_most(0.0f, scale) && at_most(scale, eden::SCALE_LIMIT))) bad[row] = 1;
-        const i64 from = 4 + 4 * ceil_div(d, size) + (block * size + e) / 8 * BITS + 4 * lane;
-        const u32 code = unpack_row<BITS>(lane < BITS ? load_word(payload + from, row_bytes - from) : 0);
-        float level = 0;
-#pragma unroll
-        for (u32 i = 0; i < 1 << (BITS - 1); i++) {
-            const float candidate = eden::level<BITS>(i); /* Under a condition, `i` would become the variable `code`. */
-            level = code % (1 << (BITS - 1)) == i ? candidate : level;
-        }
-        x[e + lane] = eden::flip(mul(level, scale), code << (32 - BITS));
+        if (!eden::is_valid(scale)) bad[row] = 1;
+        const i64 from = 4 + 4 * ceil_div(d, size) + (block * size + e) / 8 * BITS;
+        x[e + lane] = eden::read_entry<BITS>(payload + from, row_bytes - from, scale);
     }
     eden::rotate(x, size, seed, block, true);
     if (tail) eden::rotate(x + tail, size, seed, block + 1, true);

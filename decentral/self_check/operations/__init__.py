@@ -5,11 +5,22 @@ A `Device` gets a method for each row. A run's self-check, `decentral check --gp
 
 from __future__ import annotations
 
-from decentral.self_check.operations import draws, eden, minibatch, pairs, primal_dual, quantizers, sparse, steps, sums
+from decentral.self_check.operations import (
+    common_model,
+    draws,
+    eden,
+    minibatch,
+    pairs,
+    primal_dual,
+    quantizers,
+    sparse,
+    steps,
+    sums,
+)
 from decentral.self_check.operations.operation import Operation
 
 OPERATIONS: dict[str, Operation] = {
     operation.name: operation
-    for module in (draws, quantizers, eden, sparse, sums, primal_dual, pairs, minibatch, steps)
+    for module in (draws, quantizers, eden, sparse, sums, primal_dual, pairs, minibatch, steps, common_model)
     for operation in module.OPERATIONS
 }

@@ -59,7 +59,7 @@ class Costs:
 
     Attributes:
         launches: The kernels and copies of CuPy and the operations of PyTorch, by "correction" and "exchange".
-        waits: How often the CPU blocks until the device is done.
+        waits: How often the CPU blocks until the main stream is done.
     """
 
     def __init__(self, monkeypatch):
@@ -98,7 +98,7 @@ class Costs:
 
     @contextmanager
     def counting(self, cuda):
-        costs, waited = self, strict.counts["waited"]
+        costs, waited = self, strict.counts["waited"] - cuda.counts["side waits"]
         fetched = strict.counts["fetched"]
 
         class Operations(TorchDispatchMode):
@@ -112,5 +112,5 @@ class Costs:
             for owner, name in READS:
                 patch.setattr(owner, name, self._waiting(getattr(owner, name)))
             yield
-        self.waits += strict.counts["waited"] - waited
+        self.waits += strict.counts["waited"] - cuda.counts["side waits"] - waited
         self.launches["to the host"] += strict.counts["fetched"] - fetched

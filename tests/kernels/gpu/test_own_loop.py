@@ -10,7 +10,7 @@ from decentral import kernels
 from decentral.errors import ConfigError, DivergedError
 from decentral.neighborhood.ranks import Ranks
 from tests.support.operations import unchecked
-from tests.torch.models import RANK, batch, joined, nn, row, seeded, torch, train
+from tests.torch.models import RANK, RANKS, batch, joined, nn, row, seeded, torch, train
 
 # isort: split
 # The import above skips this file if PyTorch is missing.
@@ -29,6 +29,7 @@ METHODS = {
     "admm": {"algorithm": "lt-admm-cc", "compressor": "quantize:7"},
     "parts": {"parts": 3, "compressor": "eden:4"},
     "common model": MEAN | {"outer_momentum": 0.5},
+    "common model with quantize": MEAN | {"compressor": "quantize:7"},
     "published admm": {"algorithm": "lt-admm-cc", "compressor": "eden:2", "published": True},
     "top-k": {"algorithm": "choco-sgd", "compressor": {"name": "top-k", "fraction": 0.05}},
 }
@@ -90,6 +91,7 @@ def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(on_gpu, method)
             assert (cuda.current, cuda.cupy.used, cuda.cupy_stream, cuda.cupy_allocator) == (0, 0, 0, None)
             cuda.stream = streams[step % 3]
             if step == 4:
+                unchecked(kernels.device)  # The samples of a self-check would count.
                 patch.setattr(strict.ndarray, "get", lambda a, **how: moved.append(a.nbytes) or get(a, **how))
                 patch.setattr(strict.Cupy, "asarray", staticmethod(lambda a: moved.append(a.nbytes) or give(a)))
 
@@ -97,6 +99,52 @@ def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(on_gpu, method)
     np.testing.assert_array_equal(found, expected)
     assert np.abs(found - trained_alone()).max() > 1e-4
     assert moved and max(moved) < expected.nbytes / 4
+
+
+def test_a_mean_is_averaged_on_a_side_stream_and_only_its_messages_cross(on_gpu):
+    model = seeded(lambda: nn.Sequential(nn.Linear(4, 2048), nn.Linear(2048, 3)))
+    blocks = sum(-(-p.numel() // 256) for p in model.parameters())
+    message = blocks * (64 + 12)  # the codes, and a scale, a gain and a word of exponents
+    downloads, uploads = [], []
+    with on_gpu() as cuda, pytest.MonkeyPatch.context() as patch:
+        optimizer, peers = joined(model.to(DEVICE), exchange="mean", graph="complete", compressor="eden:2")
+        with peers:
+            train(model, optimizer, 2, loss=loss_of(model))
+            peers._training.engine.receive()
+            get, give = strict.ndarray.get, strict.Cupy.asarray
+            patch.setattr(strict.ndarray, "get", lambda a, **how: downloads.append(a.nbytes) or get(a, **how))
+            patch.setattr(strict.Cupy, "asarray", staticmethod(lambda a: uploads.append(a) or give(a)))
+            cuda.counts["side work"] = 0
+            train(model, optimizer, 3, 2, loss_of(model))
+            peers._training.engine.receive()
+            patch.undo()
+            assert cuda.counts["side work"] > 0
+            peers.close(average=False)
+    # A rank downloads its message and the reply for its range. It uploads all pieces of that range, and all replies.
+    assert sum(downloads) == pytest.approx(message * (1 + 1 / RANKS), rel=0.15)
+    assert sum(a.nbytes for a in uploads) == pytest.approx(2 * message, rel=0.15)
+    assert all(strict.is_pinned(a) for a in uploads if a.nbytes > 500)
+
+
+@pytest.mark.parametrize("devices", [("cpu", DEVICE), (DEVICE, "cpu")], ids=["to the GPU", "to the CPU"])
+def test_a_common_model_resumes_on_the_other_device(on_gpu, monkeypatch, tmp_path, devices):
+    """The devices have different buckets, and two exchanges are in flight."""
+    monkeypatch.setattr("decentral.torch.loop.engines.gossip_buckets.BUCKET", 512)
+    monkeypatch.setattr("decentral.torch.loop.model.parameters.PIECE", 256)
+    folder = Ranks.start().all_gather(str(tmp_path))[0]
+
+    def last_weights(name, *devices):
+        for device, end in zip(devices, (4, 8), strict=True):
+            model = seeded().to(device, torch.float64)
+            optimizer, peers = joined(model, lr=0.001, **MEAN)
+            with peers:
+                train(model, optimizer, end, peers.resume(f"{folder}/{name}", optimizer), loss_of(model))
+                peers.save(f"{folder}/{name}", optimizer, done=end)
+                peers.close(average=False)
+        return row(model).cpu().numpy()
+
+    with on_gpu():
+        np.testing.assert_array_equal(last_weights("moved", *devices), last_weights("stayed", devices[0], devices[0]))
 
 
 def normalized_network():

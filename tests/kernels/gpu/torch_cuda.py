@@ -6,11 +6,13 @@ Tests use it through the fixture `on_gpu`:
         model.to("cuda:1")
 
 The current device is 0. Any work of CuPy is refused unless it is on GPU 1, on PyTorch's current stream, and with
-PyTorch's allocator. Only decentral/torch/gpus.py sees this `torch.cuda`, unless the test calls `configured`.
+PyTorch's allocator, or on a `SideStream` with CuPy's own pool. The stand-ins serve one thread, so no messages move in the
+background. Only decentral/torch/gpus.py sees this `torch.cuda`, unless the test calls `configured`.
 """
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import weakref
 from collections import Counter, defaultdict
@@ -19,6 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import torch
 
@@ -28,6 +31,11 @@ from tests.kernels.gpu import cuda_tensors, strict
 
 GPU = 1
 DEVICE = torch.device("cuda", GPU)
+SIDE_STREAM = -1
+
+
+def _from_own_pool(array):
+    return array
 
 
 @contextmanager
@@ -78,6 +86,7 @@ class Cuda:
         current, stream: PyTorch's current device, and its current stream on the model's GPU.
         allocated: The pointers that CuPy has got from PyTorch and not returned.
         counts: The "allocations", and all "work" of CuPy, which is launches and copies to the device.
+            What a `SideStream` does is "side work" and "side waits".
         on_work: Is called for each piece of that work.
     """
 
@@ -108,14 +117,20 @@ class Cuda:
 
     def check(self):
         assert self.cupy.used == GPU, "CuPy works on another GPU than the model's"
+        if self.cupy_stream == SIDE_STREAM:
+            assert self.cupy_allocator is _from_own_pool, "the side stream takes memory that PyTorch's may still use"
+            return
         assert self.cupy_stream == self.stream.cuda_stream, "CuPy works on another stream than PyTorch"
         assert self.cupy_allocator is not None, "CuPy allocates from its own pool"
         assert self.stream.follows == self.counts["work"], "this stream has not waited for the work on another"
 
     def work(self):
         self.check()
-        self.counts["work"] += 1
-        self.stream.follows += 1
+        if self.cupy_stream == SIDE_STREAM:
+            self.counts["side work"] += 1
+        else:
+            self.counts["work"] += 1
+            self.stream.follows += 1
         if self.on_work:
             self.on_work()
 
@@ -144,6 +159,8 @@ def installed(cupy):
         patch.setattr(gpu, "cupy", lambda: cupy)
         patch.setattr(kernels, "device", None)
         patch.setattr(kernels, "disabled", False)
+        patch.setattr("decentral.transport.progress.Progress.is_running", False)
+        patch.setattr("decentral.transport.thread_gpu.thread_gpu.require", lambda device: None)
         gpu.kernel.cache_clear()
         try:
             yield _connect(cupy, patch)
@@ -185,6 +202,13 @@ def configured(cuda):
         yield seeds
 
 
+def _unowned_memory(address, nbytes, owner, number):
+    assert number == GPU
+    memory = (ctypes.c_char * nbytes).from_address(address)
+    memory.owner = owner
+    return memory
+
+
 def _connect(cupy, monkeypatch):
     """Give the stand-in for CuPy devices, streams and allocators, and put a `Cuda` in the place of `torch.cuda`."""
     cuda = Cuda(cupy)
@@ -210,6 +234,10 @@ def _connect(cupy, monkeypatch):
             raise BufferError("Can't export tensors on a different CUDA device index")
         return strict.ndarray(cuda_tensors.host_array(tensor))
 
+    def in_memory(shape, dtype, pointer, strides):
+        memory, offset = pointer
+        return strict.ndarray(np.ndarray(shape, dtype, memory, offset, strides))
+
     def imported(array):
         device = DEVICE if isinstance(array, strict.ndarray) else cuda_tensors.CPU
         return cuda_tensors.set_label(from_dlpack(array), device)
@@ -220,13 +248,21 @@ def _connect(cupy, monkeypatch):
 
     def current_stream():
         stream = Reusable(cuda, "cupy_stream", cuda.cupy_stream)
-        stream.synchronize = synchronize
+        stream.synchronize = wait
         return stream
+
+    def wait():
+        cuda.counts["side waits"] += cuda.cupy_stream == SIDE_STREAM
+        synchronize()
 
     synchronize = cupy.cuda.get_current_stream().synchronize
     cupy.cuda.get_current_stream = current_stream
     cupy.cuda.Device, cupy.cuda.PythonFunctionAllocator = device, allocator
-    cupy.cuda.Stream = SimpleNamespace(from_external=lambda stream: Reusable(cuda, "cupy_stream", stream.cuda_stream))
+    cupy.cuda.Stream = lambda non_blocking, priority: Reusable(cuda, "cupy_stream", SIDE_STREAM)
+    cupy.cuda.Stream.from_external = lambda stream: Reusable(cuda, "cupy_stream", stream.cuda_stream)
+    cupy.get_default_memory_pool = lambda: SimpleNamespace(malloc=_from_own_pool)
+    cupy.cuda.UnownedMemory, cupy.cuda.MemoryPointer = _unowned_memory, lambda memory, offset: (memory, offset)
+    cupy.ndarray = in_memory
     cupy.cuda.using_allocator = lambda allocate: setting(cuda, "cupy_allocator", allocate)
     cupy.empty = lambda shape, dtype: cuda.check() or cuda.cupy_allocator(empty(shape, dtype))
     cupy.from_dlpack = exported
