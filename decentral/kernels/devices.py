@@ -321,7 +321,9 @@ def _first_array(arguments: tuple[Any, ...]) -> Array:
 def _flags(by_rows: dict[int, Any], v: Array) -> Any:
     """Return the error flags for arrays with as many rows as v, creating them at first use."""
     if len(v) not in by_rows:
-        by_rows[len(v)] = gpu.cupy().zeros(len(v), np.int32)
+        flags = gpu.cupy().zeros(len(v), np.int32)
+        gpu.cupy().cuda.get_current_stream().synchronize()  # A `SideStream` shares them, so they must be zero at once.
+        by_rows[len(v)] = flags
     return by_rows[len(v)]
 
 
