@@ -8,6 +8,7 @@ import platform
 import re
 import shutil
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
 from pathlib import Path
@@ -103,12 +104,28 @@ def emulator(pytestconfig):
 
 
 @pytest.fixture
-def on_gpu(emulator):
-    """Within `with on_gpu() as cuda:`, tensors can move to "cuda:1". See torch_cuda.py."""
+def on_stand_in(emulator):
+    """Like `on_gpu`, for the tests that ask the stand-in what has happened: `with on_stand_in() as cuda:`."""
     pytest.importorskip("torch", reason="PyTorch is not installed")
-    from tests.kernels.gpu import strict, torch_cuda
+    from tests.kernels.gpu.gpus import StandIn
 
-    return lambda: torch_cuda.installed(strict.Cupy(emulator))
+    return StandIn(emulator)
+
+
+HAS_REAL_CUPY = find_spec("cupy") is not None and "simgpu" not in sys.modules  # PyTorch cannot use the simulated GPU.
+
+
+@pytest.fixture(params=["stand-in", "cuda"] if HAS_REAL_CUPY else ["stand-in"])
+def on_gpu(request):
+    """A GPU for PyTorch and CuPy: the stand-in, and the machine's own if it has one. See gpus.py."""
+    if request.param == "stand-in":
+        return request.getfixturevalue("on_stand_in")
+    torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+    if not torch.cuda.is_available():
+        pytest.skip("no CUDA device (for PyTorch)")
+    from tests.kernels.gpu.gpus import RealGpu
+
+    return RealGpu()
 
 
 @pytest.fixture

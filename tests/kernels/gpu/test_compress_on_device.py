@@ -36,12 +36,12 @@ def backward(model, x):
 
 
 @pytest.mark.mpi
-def test_the_gradients_are_those_of_the_cpu(gloo, on_gpu, rank, monkeypatch):
+def test_the_gradients_are_those_of_the_cpu(gloo, on_stand_in, rank, monkeypatch):
     from tests.kernels.gpu.step_costs import Costs
 
     x = torch.randn(8, 20, generator=torch.Generator().manual_seed(rank))
     expected = backward(compressed("cpu"), x)
-    with on_gpu() as cuda:
+    with on_stand_in() as cuda:
         model = compressed("cuda:1")
         x = x.to("cuda:1")
         assert torch.equal(backward(model, x).cpu(), expected)
@@ -55,12 +55,12 @@ def test_the_gradients_are_those_of_the_cpu(gloo, on_gpu, rank, monkeypatch):
             backward(model, x)
 
 
-def test_a_buffer_is_kept_for_the_current_stream(on_gpu, monkeypatch):
+def test_a_buffer_is_kept_for_the_current_stream(on_stand_in, monkeypatch):
     from decentral.torch import gpus
 
     streams = []
     monkeypatch.setattr(torch.Tensor, "record_stream", lambda tensor, stream: streams.append(stream))
-    with on_gpu():
+    with on_stand_in():
         gpus.keep_for_current_stream(torch.ones(3))
         gpus.keep_for_current_stream(torch.ones(3).to("cuda:1"))
         assert streams == [gpus.cuda.current_stream(1)]

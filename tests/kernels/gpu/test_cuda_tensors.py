@@ -11,9 +11,9 @@ from tests.torch.models import batch, seeded, torch
 DEVICE = torch.device("cuda:1")
 
 
-def test_results_stay_on_the_device(on_gpu):
+def test_results_stay_on_the_device(on_stand_in):
     host = torch.ones(3, requires_grad=True)
-    with on_gpu():
+    with on_stand_in():
         x = host.to(DEVICE)
         results = [x[1:], x[torch.tensor([0])], x * torch.tensor(2.0), x.sum(), x.double(), x.new_zeros(2)]
         results += [deepcopy(x.detach()), torch.empty_like(x).copy_(host), torch.zeros(2, device=x.device)]
@@ -24,8 +24,8 @@ def test_results_stay_on_the_device(on_gpu):
     assert not x.is_cuda
 
 
-def test_mixed_devices_and_implicit_transfers_fail(on_gpu):
-    with on_gpu():
+def test_mixed_devices_and_implicit_transfers_fail(on_stand_in):
+    with on_stand_in():
         x = torch.ones(3, device=DEVICE)
         for other in torch.ones(3), torch.from_numpy(np.ones(3)), x.cpu(), x.cuda(), x.sum().cuda():
             with pytest.raises(RuntimeError, match="same device"):
@@ -39,7 +39,7 @@ def test_mixed_devices_and_implicit_transfers_fail(on_gpu):
             gpu.cupy().from_dlpack(x.cpu())
 
 
-def test_a_hook_of_ddp_gets_its_bucket_on_the_device(on_gpu):
+def test_a_hook_of_ddp_gets_its_bucket_on_the_device(on_stand_in):
     seen = []
 
     def hook(state, bucket):
@@ -53,7 +53,7 @@ def test_a_hook_of_ddp_gets_its_bucket_on_the_device(on_gpu):
 
     torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
     try:
-        with on_gpu():
+        with on_stand_in():
             model = torch.nn.parallel.DistributedDataParallel(seeded().to(DEVICE))
             model.register_comm_hook(None, hook)
             for step in range(3):  # DDP rebuilds its buckets in the second step.

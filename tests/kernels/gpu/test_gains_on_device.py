@@ -16,7 +16,7 @@ def test_every_bfloat16_has_the_bits_of_numpy(on_gpu):
     both = own, np.random.default_rng(0).permutation(own)
     expected = np.minimum(*(pairs.to_float(pairs.narrow(values)) for values in both))
     with on_gpu():
-        home = torch.device("cuda:1")
+        home = on_gpu.device
         bits = [{("w", "sgd"): gains._narrow(torch.tensor(values).to(home)).cpu().numpy()} for values in both]
         found = gains.smaller(*bits, SimpleNamespace(parameters=[SimpleNamespace(name="w", home=home)]))["w"]["sgd"]
         assert found.device == home

@@ -224,8 +224,8 @@ def test_a_network_is_evaluated_on_the_device(on_gpu, no_search, poison, monkeyp
     expected = run(job, "cpu", tmp_path, agents=2)
     poison()
     monkeypatch.setattr(torch_cuda.Cuda, "check", lambda _: None)  # the rules of `join`
-    with on_gpu() as gpu, torch_cuda.configured(gpu):
-        assert_same_trace(run(job, "cuda:1", tmp_path, agents=2), expected)
+    with on_gpu.configured():
+        assert_same_trace(run(job, str(on_gpu.device), tmp_path, agents=2), expected)
 
 
 class OfUser(Logistic):

@@ -58,10 +58,10 @@ def test_a_pytorch_without_cuda_is_refused(request, monkeypatch, problem):
         problem().to_device(device)
 
 
-def test_vmap_is_tried_and_metrics_run_on_the_device(on_gpu, monkeypatch):
+def test_vmap_is_tried_and_metrics_run_on_the_device(on_stand_in, monkeypatch):
     monkeypatch.setattr("tests.kernels.gpu.torch_cuda.Cuda.check", lambda _: None)  # the rules of `join`
     problem = of_arrays()
-    with on_gpu() as gpu:
+    with on_stand_in() as gpu:
         gpu.cupy_allocator = lambda array: array
         x = problem.start + np.array([[0.1], [-0.3]]) * np.arange(problem.d)
         metrics = (problem.loss_sums, problem.error_rate, lambda x: problem.judge(x, X, Y))
@@ -100,7 +100,7 @@ def test_a_trial_that_diverges_on_one_rank_fails_on_all(compressor, monkeypatch)
 
 def test_a_model_on_a_gpu_without_the_key_device_warns(on_gpu, tmp_path, monkeypatch):
     def make(features, outputs):
-        return torch.nn.Sequential(torch.nn.BatchNorm1d(features), torch.nn.Linear(features, outputs)).to("cuda:1")
+        return torch.nn.Sequential(torch.nn.BatchNorm1d(features), torch.nn.Linear(features, outputs)).to(on_gpu.device)
 
     monkeypatch.setattr("decentral.networks.modules.function_of", lambda *_: make)
     algorithm = {"name": "d-psgd", "step_size": 0.1, "estimator": {"name": "sgd", "batch": 4}}

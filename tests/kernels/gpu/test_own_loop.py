@@ -1,4 +1,4 @@
-"""A user's training loop on the stand-in of torch_cuda.py, with the model on another GPU than the current one."""
+"""A user's training loop on a GPU. On the stand-in of torch_cuda.py, the model is on another GPU than the current one."""
 
 from contextlib import nullcontext
 from functools import partial
@@ -78,11 +78,11 @@ def trained_alone():
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(on_gpu, method):
+def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(on_stand_in, method):
     """Only packed bytes leave the device, and the script's own settings of PyTorch and CuPy stay as they are."""
     expected = trained("cpu", METHODS[method])
     moved = []
-    with on_gpu() as cuda, pytest.MonkeyPatch.context() as patch:
+    with on_stand_in() as cuda, pytest.MonkeyPatch.context() as patch:
         streams = [cuda.stream, Stream(7), Stream(8)]
         get = strict.ndarray.get
         give = strict.Cupy.asarray
@@ -101,12 +101,12 @@ def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(on_gpu, method)
     assert moved and max(moved) < expected.nbytes / 4
 
 
-def test_a_mean_is_averaged_on_a_side_stream_and_only_its_messages_cross(on_gpu):
+def test_a_mean_is_averaged_on_a_side_stream_and_only_its_messages_cross(on_stand_in):
     model = seeded(lambda: nn.Sequential(nn.Linear(4, 2048), nn.Linear(2048, 3)))
     blocks = sum(-(-p.numel() // 256) for p in model.parameters())
     message = blocks * (64 + 12)  # the codes, and a scale, a gain and a word of exponents
     downloads, uploads = [], []
-    with on_gpu() as cuda, pytest.MonkeyPatch.context() as patch:
+    with on_stand_in() as cuda, pytest.MonkeyPatch.context() as patch:
         optimizer, peers = joined(model.to(DEVICE), exchange="mean", graph="complete", compressor="eden:2")
         with peers:
             train(model, optimizer, 2, loss=loss_of(model))
@@ -124,27 +124,6 @@ def test_a_mean_is_averaged_on_a_side_stream_and_only_its_messages_cross(on_gpu)
     assert sum(downloads) == pytest.approx(message * (1 + 1 / RANKS), rel=0.15)
     assert sum(a.nbytes for a in uploads) == pytest.approx(2 * message, rel=0.15)
     assert all(strict.is_pinned(a) for a in uploads if a.nbytes > 500)
-
-
-@pytest.mark.parametrize("devices", [("cpu", DEVICE), (DEVICE, "cpu")], ids=["to the GPU", "to the CPU"])
-def test_a_common_model_resumes_on_the_other_device(on_gpu, monkeypatch, tmp_path, devices):
-    """The devices have different buckets, and two exchanges are in flight."""
-    monkeypatch.setattr("decentral.torch.loop.engines.gossip_buckets.BUCKET", 512)
-    monkeypatch.setattr("decentral.torch.loop.model.parameters.PIECE", 256)
-    folder = Ranks.start().all_gather(str(tmp_path))[0]
-
-    def last_weights(name, *devices):
-        for device, end in zip(devices, (4, 8), strict=True):
-            model = seeded().to(device, torch.float64)
-            optimizer, peers = joined(model, lr=0.001, **MEAN)
-            with peers:
-                train(model, optimizer, end, peers.resume(f"{folder}/{name}", optimizer), loss_of(model))
-                peers.save(f"{folder}/{name}", optimizer, done=end)
-                peers.close(average=False)
-        return row(model).cpu().numpy()
-
-    with on_gpu():
-        np.testing.assert_array_equal(last_weights("moved", *devices), last_weights("stayed", devices[0], devices[0]))
 
 
 def normalized_network():
@@ -174,17 +153,17 @@ def run_script(device, folder, dtype=torch.float32, **keys):
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_saving_resuming_and_averaging_have_the_numbers_of_the_cpu(on_gpu, tmp_path, script):
     folder = Ranks.start().all_gather(str(tmp_path))[0]
-    expected = run_script("cpu", f"{folder}/cpu", **SCRIPTS[script])
-    with on_gpu() as cuda:
-        found = run_script(DEVICE, f"{folder}/gpu", **SCRIPTS[script])
+    expected = on_gpu.with_cpu_exchange(partial(run_script, folder=f"{folder}/cpu", **SCRIPTS[script]))
+    with on_gpu():
+        found = run_script(on_gpu.device, f"{folder}/gpu", **SCRIPTS[script])
+        assert kernels.device.functions.record["passed"] and not kernels.device.functions.record["failed"]
     np.testing.assert_array_equal(found, expected)
-    assert cuda.counts["work"] > 0
 
 
 @pytest.mark.parametrize("method", ["pairs with delay", "primal-dual", "published admm"])
-def test_without_cupy_the_cpu_exchanges_the_model(on_gpu, capfd, method):
+def test_without_cupy_the_cpu_exchanges_the_model(on_stand_in, capfd, method):
     expected = trained("cpu", METHODS[method])
-    with on_gpu() as cuda, pytest.MonkeyPatch.context() as patch:
+    with on_stand_in() as cuda, pytest.MonkeyPatch.context() as patch:
         patch.setattr("decentral.torch.tensors._has_cupy", lambda: False)
         found = trained(DEVICE, METHODS[method])
     np.testing.assert_array_equal(found, expected)
@@ -193,8 +172,8 @@ def test_without_cupy_the_cpu_exchanges_the_model(on_gpu, capfd, method):
         assert "cuda:1" in capfd.readouterr().err
 
 
-def test_the_memory_of_an_exchange_comes_from_pytorch_and_returns_to_it(on_gpu):
-    with on_gpu() as cuda:
+def test_the_memory_of_an_exchange_comes_from_pytorch_and_returns_to_it(on_stand_in):
+    with on_stand_in() as cuda:
         trained(DEVICE, METHODS["pairs"])
     assert cuda.counts["allocations"] > 0 and not cuda.allocated
 
@@ -204,16 +183,16 @@ def test_joined_pieces_give_the_bits_of_the_cpu(on_gpu, monkeypatch):
         monkeypatch.setattr(f"decentral.torch.loop.model.parameters.PIECE{suffix}", 256)
         monkeypatch.setattr(f"decentral.torch.loop.pairs.buckets.BUCKET{suffix}", 768)
     keys = {"algorithm": "pairs", "optimizer": SGD}
-    expected = trained("cpu", keys)
+    expected = on_gpu.with_cpu_exchange(partial(trained, keys=keys))
     with on_gpu():
-        assert trained(DEVICE, keys).tobytes() == expected.tobytes()
+        assert trained(on_gpu.device, keys).tobytes() == expected.tobytes()
 
 
-def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
+def test_a_step_has_few_launches_and_waits(on_stand_in, monkeypatch):
     model = step_costs.scaled_model(monkeypatch)
     costs = step_costs.Costs(monkeypatch)
     generator = torch.Generator().manual_seed(RANK)
-    with on_gpu() as cuda:
+    with on_stand_in() as cuda:
         optimizer, peers = joined(model.to(DEVICE), lr=0.001, algorithm="pairs")
         unchecked(kernels.device)  # the self-check waits at the first call of each kernel
         with peers:
@@ -230,12 +209,12 @@ def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
 
 @pytest.mark.parametrize("keys", [{"graph": "ring"}, {"exchange": "mean", "graph": "complete"}], ids=str)
 @pytest.mark.time_limit(300)
-def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(on_gpu, monkeypatch, keys):
+def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(on_stand_in, monkeypatch, keys):
     model = step_costs.scaled_gpt2(monkeypatch)
     costs = step_costs.Costs(monkeypatch)
     generator = torch.Generator().manual_seed(RANK)
     counts = []
-    with on_gpu() as cuda:
+    with on_stand_in() as cuda:
         optimizer, peers = joined(model.to(DEVICE), partial(torch.optim.AdamW, fused=True), 0.001, parts=8, **keys)
         unchecked(kernels.device)
         with peers:
@@ -253,8 +232,8 @@ def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(o
 
 
 @pytest.mark.parametrize("method", ["pairs", "primal-dual"])
-def test_a_model_on_two_gpus_is_refused(on_gpu, method):
-    with on_gpu():
+def test_a_model_on_two_gpus_is_refused(on_stand_in, method):
+    with on_stand_in():
         model = seeded().to(DEVICE)
         model[0].to("cuda:0")
         with pytest.raises(ConfigError, match="spread over cuda:0, cuda:1: give each rank one GPU"):
@@ -264,7 +243,7 @@ def test_a_model_on_two_gpus_is_refused(on_gpu, method):
 @pytest.mark.parametrize("keys", [{}, {"exchange": "mean", "graph": "complete"}], ids=str)
 def test_a_nan_on_one_gpu_is_named_there_and_the_neighbors_get_their_message(on_gpu, keys):
     with on_gpu():
-        model = seeded().to(DEVICE)
+        model = seeded().to(on_gpu.device)
         optimizer, peers = joined(model, parts=1, compressor="eden:4", **keys)
         with peers, pytest.raises(DivergedError, match="0.weight") if RANK == 0 else nullcontext():
             train(model, optimizer, 2, loss=lambda step: loss_of(model)(step) * (1 if RANK else torch.nan))
@@ -282,6 +261,28 @@ def test_two_optimizers_of_a_parameter_have_the_numbers_of_the_cpu(on_gpu):
             peers.close(average=False)
         return row(model).cpu().numpy()
 
-    expected = trained_twice("cpu")
+    expected = on_gpu.with_cpu_exchange(trained_twice)
     with on_gpu():
-        np.testing.assert_array_equal(trained_twice(DEVICE), expected)
+        np.testing.assert_array_equal(trained_twice(on_gpu.device), expected)
+
+
+@pytest.mark.parametrize("devices", [("cpu", "gpu"), ("gpu", "cpu")], ids="-".join)
+def test_a_common_model_of_the_other_device_continues(on_gpu, monkeypatch, tmp_path, devices):
+    """The devices have different buckets, and two exchanges are in flight. A real GPU rounds its gradients differently."""
+    monkeypatch.setattr("decentral.torch.loop.engines.gossip_buckets.BUCKET", 512)
+    monkeypatch.setattr("decentral.torch.loop.model.parameters.PIECE", 256)
+    folder = Ranks.start().all_gather(str(tmp_path))[0]
+
+    def last_weights(name, *devices):
+        for device, end in zip(devices, (4, 8), strict=True):
+            model = seeded().to(on_gpu.device if device == "gpu" else "cpu", torch.float64)
+            optimizer, peers = joined(model, partial(torch.optim.AdamW, eps=0.1), lr=0.01, **MEAN)
+            with peers:
+                train(model, optimizer, end, peers.resume(f"{folder}/{name}", optimizer), loss_of(model))
+                peers.save(f"{folder}/{name}", optimizer, done=end)
+                peers.close(average=False)
+        return row(model).cpu().numpy()
+
+    with on_gpu():
+        moved, stayed = last_weights("moved", *devices), last_weights("stayed", devices[0], devices[0])
+    np.testing.assert_allclose(moved, stayed, rtol=0, atol=1e-8 if on_gpu.is_real else 0)

@@ -50,3 +50,20 @@ def test_gpus_of_the_job_count_although_no_rank_sees_them(monkeypatch, job, step
         with mock.patch.dict(os.environ, job | {"CUDA_VISIBLE_DEVICES": "0", "SLURM_STEP_GPUS": steps[rank]}):
             gpu_sharing.warn_of_idle_gpus(SimpleNamespace(rank=rank, allgather=allgather), 0, 1)
     assert ["only 1 of the job's 4 GPUs" in text for text in warnings] == [True] * warns
+
+
+@pytest.mark.parametrize("other, backend", [("GPU-b", "nccl"), ("GPU-a", "gloo"), (None, "gloo")])
+def test_ranks_that_share_a_gpu_get_gloo(monkeypatch, other, backend):
+    torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+    from decentral.torch import process_group
+
+    started = []
+    job = SimpleNamespace(ranks=SimpleNamespace(all_gather=lambda own: [own, other]))
+    monkeypatch.setattr(process_group, "the_job", lambda: job)
+    monkeypatch.setattr(process_group, "export_variables", lambda: None)
+    monkeypatch.setattr(process_group, "select_device", lambda: torch.device("cuda", 0))
+    monkeypatch.setattr(process_group.launcher, "launched", lambda: 2)
+    monkeypatch.setattr(torch.cuda, "get_device_properties", lambda device: SimpleNamespace(uuid="GPU-a"))
+    monkeypatch.setattr(torch.distributed, "init_process_group", lambda name, **arguments: started.append(name))
+    process_group.init_process_group()
+    assert started == [backend]

@@ -1,4 +1,4 @@
-"""Configured runs of tasks, on stand-ins that refuse a tensor on the wrong device."""
+"""Configured runs of tasks, on a GPU and on stand-ins that refuse a tensor on the wrong device."""
 
 import warnings
 from contextlib import contextmanager
@@ -22,15 +22,23 @@ from tests.tasks import jobs  # noqa: E402
 
 
 @pytest.fixture
-def gpu(on_gpu, tmp_path, monkeypatch):
+def gpu(on_stand_in, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
     @contextmanager
     def provided():
-        with on_gpu() as cuda, torch_cuda.configured(cuda) as seeds:
+        with on_stand_in() as cuda, torch_cuda.configured(cuda) as seeds:
             yield SimpleNamespace(cuda=cuda, seeds=seeds)
 
     return provided
+
+
+@pytest.fixture
+def any_gpu(on_gpu, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    if on_gpu.is_real:  # Its generator draws other masks than the CPU's.
+        monkeypatch.setattr(torch.nn.Dropout, "forward", lambda self, x: x)
+    return on_gpu
 
 
 def weighted():
@@ -72,7 +80,7 @@ CASES = {
 
 
 def assert_same_result(on_gpu, on_cpu):
-    assert on_gpu.status == "finished" and on_gpu.record["device"].startswith("cuda:1")
+    assert on_gpu.status == "finished" and on_gpu.record["device"].startswith("cuda:")
     assert on_gpu.rounds == on_cpu.rounds
     assert on_gpu.row | {"seconds": 0} == pytest.approx(on_cpu.row | {"seconds": 0}, rel=1e-5)
     for found, expected in zip(*(read_rows(one.folder / TRAINING) for one in (on_gpu, on_cpu)), strict=True):
@@ -86,14 +94,14 @@ def assert_same_result(on_gpu, on_cpu):
 
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.usefixtures("short_search")
-def test_a_task_trains_as_on_the_cpu(gpu, case):
+def test_a_task_trains_as_on_the_cpu(any_gpu, case):
     job, overrides, keys = CASES[case]
     keys = keys | {"graph": "path:2"}
     if callable(job):
         keys["problem"] = {"task": f"{__file__}:{job.__name__}"}
     on_cpu = jobs.run(job, overrides, out="cpu", **keys)
-    with gpu():
-        on_gpu = jobs.run(job, overrides, device="cuda:1", **keys)
+    with any_gpu.configured():
+        on_gpu = jobs.run(job, overrides, device=str(any_gpu.device), **keys)
     assert_same_result(on_gpu, on_cpu)
 
 
@@ -154,13 +162,14 @@ def test_ranks_return_a_diverged_run_and_resume_the_next_in_pieces(gpu, monkeypa
         assert 0 < strict.largest["pageable copy"] <= 4 * 18_004
 
 
-def test_a_task_starts_from_safetensors_and_resumes(gpu):
+def test_a_task_starts_from_safetensors_and_resumes(any_gpu):
     keys = {"graph": "path:2", "x0": str(decentral.export(jobs.run(graph="path:2", rounds=1)))}
     on_cpu = jobs.run(out="cpu", **keys)
     watch = jobs.Start()
-    with gpu():
-        jobs.run(device="cuda:1", rounds=2, **keys)
-        on_gpu = decentral.run(jobs.configured(device="cuda:1", **keys), resume=True, watch=watch)
+    keys["device"] = str(any_gpu.device)
+    with any_gpu.configured():
+        jobs.run(rounds=2, **keys)
+        on_gpu = decentral.run(jobs.configured(**keys), resume=True, watch=watch)
     assert watch.first == 2
     assert_same_result(on_gpu, on_cpu)
 

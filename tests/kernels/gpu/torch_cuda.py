@@ -1,8 +1,8 @@
 """A stand-in for PyTorch with a GPU: `torch.cuda`, the tensors of cuda_tensors.py, and the CuPy of strict.py.
 
-Tests use it through the fixture `on_gpu`:
+Tests use it through the fixture `on_stand_in`:
 
-    with on_gpu() as cuda:
+    with on_stand_in() as cuda:
         model.to("cuda:1")
 
 The current device is 0. Any work of CuPy is refused unless it is on GPU 1, on PyTorch's current stream, and with
