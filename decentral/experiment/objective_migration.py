@@ -23,7 +23,7 @@ from decentral.experiment import own_data
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT, OBJECTIVE, Experiment, once_implied
 from decentral.problems import AUTO, PRECONDITION
 from decentral.roles import flat
-from decentral.storage.records import read_settings
+from decentral.storage.records import read_configured
 
 
 def objective_of(settings: Mapping[str, Any]) -> str:
@@ -37,7 +37,7 @@ def objective_of(settings: Mapping[str, Any]) -> str:
 
 def objective_in(folder: Path) -> str:
     """Return the objective of the run in a folder."""
-    return objective_of(read_settings(folder))
+    return objective_of(read_configured(folder))
 
 
 def with_objective(settings: Mapping[str, Any]) -> dict[str, Any]:

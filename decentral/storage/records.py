@@ -195,7 +195,12 @@ def read_arrays(path: Path, without: tuple[str, ...] = (), file: IO[bytes] | Non
 
 
 def read_settings(folder: Path) -> dict[str, Any]:
-    """Return the config.toml of a run folder with dotted keys, or {} if it cannot be read."""
+    """Return the settings that a run used, by dotted key. Those that the data have settled are not in its config.toml."""
+    return read_configured(folder) | read_run_record(folder).problem.settled
+
+
+def read_configured(folder: Path) -> dict[str, Any]:
+    """Return config.toml with dotted keys, or {} if it cannot be read. It identifies a run; see also `read_settings`."""
     try:
         return flat(tomllib.loads((folder / "config.toml").read_text(encoding="utf-8")))
     except OSError, ValueError, RecursionError:

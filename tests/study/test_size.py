@@ -40,10 +40,10 @@ def test_a_run_neither_opens_nor_continues_another_folder(command, tmp_path, mon
     def noting(folder):
         with open("opened", "a") as file:  # The workers are other processes.
             print(folder, file=file)
-        return read_settings(folder)
+        return read_configured(folder)
 
-    read_settings = changed_inputs.read_settings
-    monkeypatch.setattr(changed_inputs, "read_settings", noting)
+    read_configured = changed_inputs.read_configured
+    monkeypatch.setattr(changed_inputs, "read_configured", noting)
     monkeypatch.chdir(tmp_path)
     keys = 'graph = "ring:4"\ntarget.gap = 1e-30\nalgorithm = { name = "nids", step_size = 0.1 }\nrecord.best = "gap"\n'
     Path("s.toml").write_text(f"{keys}study.seeds = 6")

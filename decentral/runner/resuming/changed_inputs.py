@@ -17,7 +17,7 @@ from decentral.networks.task_loading import is_object
 from decentral.preparation import inputs
 from decentral.roles import Hashed, Role, put
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.records import read_run_record, read_settings
+from decentral.storage.records import read_configured, read_run_record
 from decentral.storage.run_record import RunRecord
 
 TASK = "problem.task"
@@ -69,7 +69,7 @@ class StoredRun:
     def settings(self) -> Mapping[str, Any]:
         if self.is_own:  # The digest vouches for all keys that matter.
             return self.e.settings
-        return read_settings(self.folder)
+        return read_configured(self.folder)
 
     @cached_property
     def differing(self) -> dict[str, Role | None]:
