@@ -24,7 +24,7 @@ same masks, and no sample leaves its rank.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
@@ -36,7 +36,7 @@ from msgspec.structs import replace
 
 from decentral.errors import ConfigError, unknown
 from decentral.estimators import Memory
-from decentral.experiment import Experiment, load
+from decentral.experiment import Experiment
 from decentral.metrics.objective import Objective
 from decentral.metrics.rows import Metrics
 from decentral.metrics.running_statistics import final_statistics
@@ -45,6 +45,7 @@ from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.tensors import import_torch, tensor_of
 from decentral.preparation.prepare import setup
+from decentral.runner.models.stored_experiment import stored_experiment
 from decentral.state import Array
 from decentral.storage.folder import save_arrays
 from decentral.storage.records import read_run_record, read_with_mean
@@ -277,7 +278,8 @@ def prune(
     Args:
         model: The trained model.
         loader: Calibration batches. A few hundred samples suffice. The model gets the first item of a tuple or list,
-            and the items of a dictionary as keyword arguments.
+            and the items of a mapping, such as a tokenizer's batch, as keyword arguments. Positions that its
+            `attention_mask` hides do not count.
         method: The name of a score, such as "wanda", optionally with a refinement, as in "ria+dsnot".
         sparsity: The fraction of weights to prune, or a pattern such as "2:4".
         skip: The names of layers to leave unpruned, such as "lm_head".
@@ -304,40 +306,34 @@ def look(model: torch.nn.Module, loader: Iterable[Any], ranks: Ranks, skip: Sequ
     """
     torch = import_torch()
     users = Counter(id(p) for _, p in model.named_parameters(remove_duplicate=False))
-    layers = {
-        name: part
-        for name, part in model.named_modules()
-        if isinstance(part, torch.nn.Linear) and users[id(part.weight)] == 1
-    }
+    modules = model.named_modules(remove_duplicate=False)
+    layers = {name: part for name, part in modules if isinstance(part, torch.nn.Linear)}
     if wrong := [name for name in skip if name not in layers]:
         raise ConfigError(unknown("layer to skip", wrong[0], layers))
-    layers = {name: part for name, part in layers.items() if name not in skip}
+    layers = {name: part for name, part in layers.items() if name not in skip and users[id(part.weight)] == 1}
     sums: dict[str, Array] = {
         name: np.zeros(2 + 3 * part.in_features + part.out_features) for name, part in layers.items()
     }
 
-    def hook(name: str) -> Callable[..., None]:
-        def add(part: Any, inputs: Any, output: Any) -> None:
-            x, y = (t.detach().reshape(-1, t.shape[-1]).double() for t in (inputs[0], output))
-            length = max(1, inputs[0].shape[1:-1].numel())
-            sequences = x.reshape(-1, length, x.shape[1]).mean(1)
-            counts, between = x.new_tensor([len(x), len(sequences)]), length * sequences.square().sum(0)
-            found = torch.cat([counts, x.sum(0), x.square().sum(0), between, y.square().sum(0)])
-            sums[name] += found.cpu().numpy()
+    keywords: dict[str, Any] = {}  # of the present batch
 
-        return add
+    def add(name: str, part: Any, inputs: Any, output: Any) -> None:
+        sums[name] += _sums(inputs[0], output, _real_positions(inputs[0], keywords))
 
-    hooks = [part.register_forward_hook(hook(name)) for name, part in layers.items()]
+    hooks = [part.register_forward_hook(partial(add, name)) for name, part in layers.items()]
     modes = {part: part.training for part in model.modules()}
     device = next(model.parameters()).device
     model.eval()
     try:
         with torch.no_grad():
             for batch in loader:
-                if isinstance(batch, dict):
-                    model(**{key: value.to(device) for key, value in batch.items()})
+                given = batch[0] if isinstance(batch, tuple | list) else batch
+                if isinstance(given, Mapping):
+                    keywords = {key: one.to(device) if torch.is_tensor(one) else one for key, one in given.items()}
+                    model(**keywords)
                 else:
-                    model((batch[0] if isinstance(batch, tuple | list) else batch).to(device))
+                    keywords = {}
+                    model(given.to(device))
     finally:
         for part, training in modes.items():  # Parents come first, so a frozen layer stays frozen.
             part.train(training)
@@ -357,6 +353,29 @@ def look(model: torch.nn.Module, loader: Iterable[Any], ranks: Ranks, skip: Sequ
         raise ConfigError(
             "nothing to prune: the samples reach no torch.nn.Linear of the model that has weights of its own"
         )
+    return found
+
+
+def _real_positions(x: torch.Tensor, keywords: Mapping[str, Any]) -> torch.Tensor:
+    """Return which positions of a layer's input are no padding. Some models join the axes of samples and positions."""
+    is_real = x.new_ones(x.shape[:-1]).bool()
+    for key in ("attention_mask", "decoder_attention_mask"):
+        mask = keywords.get(key)
+        if mask is not None and mask.ndim == 2 and is_real.shape in (mask.shape, (mask.numel(),)):
+            is_real &= mask.to(x.device).reshape(is_real.shape) != 0
+    return is_real
+
+
+def _sums(inputs: torch.Tensor, outputs: torch.Tensor, is_real: torch.Tensor) -> Array:
+    """Return the counts and sums behind `Seen`, over the real positions of one batch."""
+    length = max(1, inputs.shape[1:-1].numel())
+    is_real = is_real.reshape(-1, length, 1)
+    x, y = (t.detach().reshape(-1, length, t.shape[-1]).double().masked_fill(~is_real, 0) for t in (inputs, outputs))
+    lengths = is_real.sum(1)
+    counts = x.new_tensor([int(lengths.sum()), int(lengths.count_nonzero())])
+    between = (x.sum(1).square() / lengths.clamp(min=1)).sum(0)
+    parts = [counts, x.sum((0, 1)), x.square().sum((0, 1)), between, y.square().sum((0, 1))]
+    found: Array = import_torch().cat(parts).cpu().numpy()
     return found
 
 
@@ -477,7 +496,7 @@ def _finished(folder: Path, final: dict[str, Array]) -> Experiment:
     record = read_run_record(folder)
     if not record:
         raise ConfigError(f"{folder} is not a run folder, because it has no run.json")
-    e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
+    e = stored_experiment(folder)
     if "x" not in final:
         raise ConfigError(
             f"{folder} has no final.npz, because its status is {record.status}: only a finished run can be pruned"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import UserDict
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 import decentral
 from decentral.cli import main
 from decentral.errors import ConfigError
+from decentral.neighborhood.ranks import Ranks
 from decentral.torch import pruning
 from decentral.torch.pruning import SCORES, Seen, mask
 
@@ -137,3 +139,34 @@ def test_a_run_is_pruned(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> 
     with np.load(outcome.folder / "pruned-wanda-0.5.npz") as file:
         assert (file["0.weight"] == 0).mean() == pytest.approx(0.5, abs=0.11)
     assert (outcome.folder / "final.npz").read_bytes() == before
+
+
+class Tokens(torch.nn.Module):
+    """Its second layer gets samples and positions on one axis, as in OPT, and its head is tied."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.embedding = torch.nn.Embedding(9, 4)
+        self.first, self.second, self.head = torch.nn.Linear(4, 4), torch.nn.Linear(4, 4), torch.nn.Linear(4, 9)
+        self.head.weight = self.embedding.weight
+
+    def forward(self, ids: Any, attention_mask: Any = None, use_cache: bool = True) -> Any:
+        return self.head(self.second(self.first(self.embedding(ids)).flatten(0, 1)))
+
+
+def test_padding_changes_no_statistic() -> None:
+    torch.manual_seed(0)
+    model, ids = Tokens(), torch.randint(9, (4, 5))
+    is_real = torch.tensor([[1, 1, 1, 1, 1], [1, 1, 0, 0, 0], [0, 0, 1, 1, 1], [0, 0, 0, 0, 0]])
+    unpadded = [{"ids": row[real == 1][None]} for row, real in zip(ids[:3], is_real, strict=False)]
+    batch = UserDict(ids=ids, attention_mask=is_real, use_cache=False)  # A tokenizer's batch is such a mapping.
+    right, found = (pruning.look(model, batches, Ranks()) for batches in (unpadded, [batch]))
+    for name in ("first", "second"):
+        for field in ("inputs", "outputs", "mean", "variance", "length"):
+            np.testing.assert_allclose(getattr(found[name], field), getattr(right[name], field), rtol=1e-5)
+    np.testing.assert_allclose(found["first"].within, right["first"].within, rtol=1e-5)
+
+
+def test_a_tied_layer_may_be_skipped() -> None:
+    batches = [{"ids": torch.arange(9)[None]}]
+    assert list(pruning.prune(Tokens(), batches, skip=["head", "first"])) == ["second"]
