@@ -70,13 +70,13 @@ def tensors_of(row: Array, layout: Layout) -> dict[str, Any]:
     return tensors
 
 
-def write(tensors: dict[str, Any], path: Path) -> None:
+def write(tensors: dict[str, Any], path: Path, metadata: dict[str, str]) -> None:
     """Write a safetensors file atomically. Raises ConfigError."""
     safetensors = _import_safetensors()
     try:
         with replaced(path) as file:
             mode = os.stat(file.name).st_mode
-            safetensors.torch.save_file(tensors, file.name, metadata={"format": "pt"})
+            safetensors.torch.save_file(tensors, file.name, metadata={"format": "pt"} | metadata)
             os.chmod(file.name, mode)  # The library may have replaced the file by one that only its owner can read.
             sync(file.name)
     except (OSError, ValueError, safetensors.SafetensorError) as error:

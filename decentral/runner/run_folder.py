@@ -26,7 +26,7 @@ from decentral.runner.resuming.replacement import complete_replacement, folder_t
 from decentral.runner.resuming.resume import OUTDATED, Outdated, move_outdated, stored_result, take
 from decentral.runner.running.ledger import Ledger
 from decentral.runner.running.provenance import first_record
-from decentral.runner.running.result import Result, in_original_coordinates
+from decentral.runner.running.result import Result, in_original_coordinates, scaling_of
 from decentral.runner.running.sink import Sink
 from decentral.state import Array, nbytes, rows
 from decentral.storage import attempts as kept_attempts
@@ -188,7 +188,7 @@ class RunFolder(Sink):
             )
             kept_attempts.remove_others(e.folder, best_attempt)
             if layout := e.kind.layout(ledger.setup.problem):
-                layout.save(e.folder)
+                layout.save(e.folder, scaling_of(ledger.setup))
             if e.record.tensorboard:
                 self._events = Events(e.folder, past.rows)
         except OSError as error:

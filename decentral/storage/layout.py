@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
@@ -74,9 +74,11 @@ class Layout:
             return f"{len(other.slots)} tensors in place of {len(self.slots)}"
         return ""
 
-    def save(self, folder: Path) -> None:
+    def save(self, folder: Path, scaling: Mapping[str, Array]) -> None:
+        """`scaling` is that of the rows, which the weights of a stopped run need too."""
         facts = {"slots": list(map(asdict, self.slots)), "d": self.d, "is_whole": self.is_whole}
-        save_arrays(folder / FILE, {"facts": np.frombuffer(json.dumps(facts).encode(), np.uint8), "start": self.start})
+        text = np.frombuffer(json.dumps(facts).encode(), np.uint8)
+        save_arrays(folder / FILE, {"facts": text, "start": self.start, **scaling})
 
     @classmethod
     def read(cls, folder: Path) -> Layout | None:

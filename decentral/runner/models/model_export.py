@@ -17,7 +17,7 @@ from decentral.networks import task_digest, weights
 from decentral.networks.pretrained import save as save_pretrained
 from decentral.networks.tensors import import_torch
 from decentral.preparation import inputs, losses
-from decentral.runner.models import coefficient_table, linear_model
+from decentral.runner.models import coefficient_table, linear_model, row_transform
 from decentral.runner.models.model_choice import chosen_models, folder_of, record_of
 from decentral.runner.models.stored_experiment import stored_experiment
 from decentral.state import Array
@@ -45,7 +45,8 @@ def export(
 
     A network gives its final weights, or for a run that is stopped, failed or still running those of its last checkpoint.
     The run folder suffices for trained parameters and buffers. Frozen ones come from building the module again, and are
-    left out with a warning if that fails.
+    left out with a warning if that fails. If the run scaled or encoded its rows, the network needs such rows. A warning
+    then gives the formula, and the file's metadata has it as "input", with its values as JSON.
 
     Args:
         run: The `Outcome` of a run, or its folder.
@@ -88,13 +89,16 @@ def export(
         path = Path(path or folder / f"{name}.csv")
         coefficient_table.write(linear_model.in_original_units(folder, record.data, models, row), path)
         return path
+    transform = row_transform.described(folder, record.data)
     if pretrained is not None:
         _export_pretrained(folder, record, models, row, Path(pretrained))
+        row_transform.announce(transform)
         return Path(pretrained)
     layout, tensors = _layout_and_others(folder, record, trained_only)
     tensors |= weights.tensors_of(_model(folder, models, layout, row), layout)
     path = Path(path or folder / f"{name}.safetensors")
-    weights.write(tensors, path)
+    weights.write(tensors, path, transform)
+    row_transform.announce(transform, path)
     if any(ADAPTER.search(slot.names[0]) for slot in layout.slots):
         log.warning("this file is for load_state_dict: to load the adapter by from_pretrained, use --pretrained FOLDER")
     return path
@@ -117,6 +121,7 @@ def load_into(module: Any, folder: Path, best: bool, agent: int | str | None) ->
             )
     for name, tensor in tensors.items():
         state[name].detach().copy_(tensor)
+    row_transform.announce(row_transform.described(folder, record.data))
 
 
 def _export_pretrained(folder: Path, record: RunRecord, models: Models, row: int | None, target: Path) -> None:

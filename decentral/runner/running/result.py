@@ -84,10 +84,15 @@ def add_models(result: Result, ledger: Ledger, x: Array | None, needs_mean: bool
         result.models = _gathered(in_original_coordinates(x, setup), ledger)
         if ledger.statistics is not None:
             statistics = _gathered(ledger.statistics, ledger)
-    dataset = setup.data.dataset if setup.data else None
-    result.arrays = {name: array for name in ("shift", "size") if (array := getattr(dataset, name, None)) is not None}
+    result.arrays = {**scaling_of(setup)}
     if statistics is not None:
         result.arrays["statistics"] = statistics
+
+
+def scaling_of(setup: Setup) -> dict[str, Array]:
+    """Return the arrays "shift" and "size", if the run has scaled its columns."""
+    dataset = setup.data.dataset if setup.data else None
+    return {name: array for name in ("shift", "size") if (array := getattr(dataset, name, None)) is not None}
 
 
 def add_totals(result: Result, ledger: Ledger, x: Array | None, k: int, seconds: float) -> None:
