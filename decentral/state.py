@@ -13,15 +13,15 @@ from __future__ import annotations
 
 import dataclasses
 import math
-import re
 from collections.abc import Collection, Iterable, Iterator
 from functools import cache
-from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any
 
 import numpy as np
 
 from decentral import kernels
 from decentral.errors import ConfigError
+from decentral.registry.type_hints import type_hints
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -36,21 +36,6 @@ Samples = Annotated[Array, "samples"]
 ALIGNMENT = 64
 """PyTorch aligns tensors to this many bytes. The rounding of its matrix products may depend on that."""
 KINDS: dict[str, Any] = {"Agents": Agents, "Known": Known, "Arcs": Arcs, "Samples": Samples}
-
-
-@cache
-def _hints(state: type) -> dict[str, Any]:
-    """Return the field types of a state. Types that a user's module imports only for type checking are matched by name."""
-    try:
-        return get_type_hints(state, include_extras=True)
-    except NameError, AttributeError, TypeError:
-        named = {
-            f.name: re.findall(r"\w+", f.type) if isinstance(f.type, str) else [] for f in dataclasses.fields(state)
-        }
-        return {
-            f.name: next((KINDS[word] for word in named[f.name] if word in KINDS), f.type)
-            for f in dataclasses.fields(state)
-        }
 
 
 def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
@@ -84,7 +69,8 @@ def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
 @cache
 def _kinds_of_fields(state: type) -> dict[str, str]:
     """Return the kind of each field of a state, or "" if its type names none."""
-    return {field.name: _kind(_hints(state)[field.name]) for field in dataclasses.fields(state)}
+    hints = type_hints(state, KINDS)
+    return {field.name: _kind(hints[field.name]) for field in dataclasses.fields(state)}
 
 
 def added_later() -> Any:
@@ -114,12 +100,10 @@ def kinds(method: Any) -> list[str]:
     The class of the state is the method's attribute `state` if it has one, and otherwise the return annotation of
     `init`.
     """
-    try:
-        state = getattr(method, "state", None) or get_type_hints(type(method).init).get("return")
-    except NameError:  # a user's module may import the type only for type checking
-        state = None
-    hints = _hints(state) if isinstance(state, type) and dataclasses.is_dataclass(state) else {"x": Agents}
-    return [kind for kind in map(_kind, hints.values()) if kind]
+    state = getattr(method, "state", None) or type_hints(type(method).init).get("return")
+    if not isinstance(state, type) or not dataclasses.is_dataclass(state):
+        return ["agents"]
+    return [kind for kind in _kinds_of_fields(state).values() if kind]
 
 
 def _kind(hint: Any) -> str:

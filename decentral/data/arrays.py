@@ -72,11 +72,11 @@ def digest(arrays: Mapping[str, Array]) -> str:
 
 
 def as_array(values: Any) -> Array:
-    """Convert a list, pandas object or tensor to an array. Entries of dtype object become text or numbers."""
+    """Convert a list, pandas object or tensor to an array. Entries of dtype object or StringDType become text or numbers."""
     if sparse.is_sparse(values):
         return values  # type: ignore[no-any-return]
     array = np.asarray(values)
-    if array.dtype != object:
+    if array.dtype.kind not in "OT":
         return array
     if any(isinstance(cell, Decimal) for cell in array.flat):
         return array.astype(np.float64)

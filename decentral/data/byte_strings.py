@@ -11,7 +11,9 @@ from decentral.state import Array
 
 
 def decoded(array: Array, name: str) -> Array:
-    """Return labels with text in place of byte strings. Raises DataError, which begins with `name`."""
+    """Return labels with text of a fixed width in place of other strings. Raises DataError, which begins with `name`."""
+    if array.dtype.kind == "T":  # NumPy's StringDType
+        return np.array(array.tolist())
     if not _has_bytes(array):
         return array
     return np.array(texts(array.ravel().tolist(), name)).reshape(array.shape)

@@ -55,7 +55,7 @@ def _gaps(values: Any, place: tuple[int, ...]) -> Iterator[Gaps]:
         yield from _marked(is_null, place)
     elif hasattr(values, "__array__"):
         array = np.asanyarray(values)  # A variable of a netCDF file becomes a masked array here.
-        if array.dtype == object:
+        if array.dtype.kind in "OT":
             yield from _gaps(array.tolist(), place)  # Masked entries become None.
         elif hasattr(array, "mask") and array.dtype.names is None:
             yield from _marked(np.asarray(array.mask), place)

@@ -72,6 +72,8 @@ def weights(sample_weight: Any, rows: int) -> Array | None:
 
 def labels(y: Array) -> Array:
     """Return the targets of a classifier, which are all text or all whole numbers."""
+    if y.dtype.kind == "T":  # NumPy's StringDType, which may have missing values
+        y = y.astype(object)
     if y.dtype.kind in "USb" or (y.dtype.kind == "O" and all(isinstance(label, str) for label in y)):
         return y
     if y.dtype.kind == "O" and all(isinstance(label, Decimal) for label in y):

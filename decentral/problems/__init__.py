@@ -6,7 +6,7 @@ import dataclasses
 import functools
 import inspect
 from collections.abc import Mapping
-from typing import Any, get_type_hints
+from typing import Any
 
 from decentral.errors import ConfigError, unknown_key
 from decentral.kernels.csr import is_sparse
@@ -15,6 +15,7 @@ from decentral.problems.base import FILLED, OwnData, Problem, gradient
 from decentral.problems.penalty import NonsmoothOfWeights
 from decentral.registry import Registry, construct, named
 from decentral.registry.first_keys import drop_new_defaults
+from decentral.registry.type_hints import type_hints
 
 _REGISTRY = Registry("problem", "problem.name", {
     "logistic": "linear_models:Logistic",
@@ -189,7 +190,7 @@ def keys_of(kind: Any, values: dict[str, Any]) -> Any:
 
 @functools.cache  # A run calls this repeatedly, and each call takes milliseconds.
 def _table(kind: Any) -> Any:
-    hints = get_type_hints(kind, localns={"Device": Any})  # `Device` is imported only for type checking.
+    hints = type_hints(kind)
     fields = [f for f in dataclasses.fields(kind) if f.init and f.name not in FILLED]
     return dataclasses.make_dataclass(
         kind.__name__,

@@ -7,6 +7,7 @@ Files are compiled from their source, because a .pyc file misses an edit of equa
 from __future__ import annotations
 
 import builtins
+import multiprocessing
 import re
 import sys
 import time
@@ -30,6 +31,8 @@ _sources: dict[str, bytes] = {}
 def load(path: Path) -> ModuleType:
     """Execute the file and return it as a module. If a neighbor was edited, all neighbors are imported anew."""
     _refresh()
+    if sys.platform == "linux" and multiprocessing.get_start_method(allow_none=True) is None:
+        multiprocessing.set_start_method("fork")  # No other worker of a process pool could import this module.
     name = f"own {path.stem}"
     loader = _Loader(path.resolve().parent, name, str(path.absolute()))
     spec = spec_from_file_location(name, path, loader=loader)

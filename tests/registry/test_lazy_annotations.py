@@ -8,6 +8,7 @@ from decentral.algorithms import LEAD
 from decentral.algorithms.checks import check_positive
 from decentral.algorithms.family import is_own_key
 from decentral.errors import ConfigError
+from decentral.state import kinds
 
 pytestmark = pytest.mark.core
 
@@ -36,3 +37,49 @@ def test_the_annotations_of_a_metric_are_not_evaluated(tmp_path, monkeypatch):
         record={"metrics": ["mine.py:size"]},
     )
     assert decentral.run(experiment).status == "finished"
+
+
+TYPED = """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, ClassVar
+from decentral.algorithms.base import Algorithm
+from decentral.problems import Logistic
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from decentral import state
+    from decentral.estimators import Memory, Oracle
+    from decentral.state import Agents
+
+@dataclass
+class State:
+    x: Agents
+    last: state.Arcs | None
+    memory: Memory | None
+
+@dataclass(frozen=True)
+class Method(Algorithm):
+    step_size: float = 0.1
+    floor = "it does not communicate"
+    def init(self, x, hood, oracle: Oracle) -> State:
+        return State(x, None, oracle.init(x))
+    def round(self, s, k, hood, oracle):
+        return s
+
+@dataclass(eq=False)
+class Loss(Logistic):
+    names: ClassVar[Sequence[str]] = ()
+    levels: Sequence[float] | None = None
+    margin: float = 1.0
+"""
+
+
+@pytest.mark.parametrize("first_line", ["", "from __future__ import annotations"])
+def test_a_state_and_a_loss_import_their_types_for_type_checking(tmp_path, monkeypatch, first_line):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "typed.py").write_text(first_line + TYPED)
+    job = {"graph": "path:2", "rounds": 1, "data": "synthetic", "algorithm": "typed.py:Method"}
+    experiment = decentral.configure(**job, problem={"name": "typed.py:Loss", "levels": [1, 2]})
+    assert kinds(experiment.method()[0]) == ["agents", "arcs"]
+    assert decentral.run(experiment).status == "finished"
+    with pytest.raises(ConfigError, match="problem.margin = .wide.: give a number"):
+        decentral.configure(**job, problem={"name": "typed.py:Loss", "margin": "wide"})
