@@ -26,6 +26,7 @@ from decentral.linear_model import (
     frames,
     messages,
     overlap,
+    own_range,
     pooling,
     samples,
     sizes,
@@ -236,6 +237,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             overlap.refuse_shared_rows(rows, ranks)
         if callers.OWN_PREPROCESSING not in self._allowed():
             centering.refuse_own_centering(rows.X, share.feature_names, ranks)
+            own_range.refuse_own_range(rows.X, share.feature_names, ranks)
 
     def _set_attributes(self, share: Share, rounds: int) -> None:
         self._inputs = share.inputs

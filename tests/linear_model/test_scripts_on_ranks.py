@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from scipy import sparse
 from sklearn.model_selection import train_test_split
-from sklearn.preprocessing import StandardScaler
+from sklearn.preprocessing import MaxAbsScaler, MinMaxScaler, StandardScaler
 
 from decentral.linear_model import LogisticRegression, Ridge
 
@@ -35,6 +35,15 @@ def test_columns_that_each_rank_has_centered_are_refused(rank, scale):
     with pytest.raises(ValueError, match='"x0" has the mean 0 on every rank.*standardize=True'):
         Ridge().fit(scale(age), age[:, 0])
     assert Ridge(algorithm="newton", allow=["own_preprocessing"]).fit(scale(age), age[:, 0]).coef_ > 0
+
+
+@pytest.mark.parametrize("scaler", [MinMaxScaler, MaxAbsScaler])
+def test_columns_that_each_rank_has_scaled_to_its_range_are_refused(rank, scaler):
+    X = np.random.default_rng(rank).normal(40 + 3 * rank, 8, (101, 2))
+    scaled = scaler().fit_transform(X)
+    with pytest.raises(ValueError, match='"x0" has the same range on every rank.*standardize=True'):
+        Ridge().fit(scaled, X[:, 0])
+    assert Ridge(algorithm="newton", allow="own_preprocessing").fit(scaled, X[:, 0]).coef_[0] > 0
 
 
 @pytest.mark.parametrize(("rows", "stored"), [(150, np.asarray), (1500, sparse.csr_array), (30_000, np.asarray)])
