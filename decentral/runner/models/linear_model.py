@@ -55,7 +55,7 @@ def coefficients(run: str | os.PathLike[str], *, agent: int | str | None = None,
     """Return the coefficients of a logistic, softmax or least-squares model, in the units of the original columns.
 
     They are those of the mean of the agents' final models, which `predict` uses too. Any rank may call this, alone or
-    with others. A run that has missed its target gives a `RunWarning`.
+    with others. A run that has missed its target, or whose method is inexact, gives a `RunWarning`.
 
     Args:
         run: The `Outcome` of a finished run, or its folder.
@@ -133,7 +133,7 @@ def require_scaling(folder: Path, data: DataFacts) -> None:
 
 
 def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
-    """Raise ConfigError for a run that has diverged or not ended, and warn of a missed target."""
+    """Raise ConfigError for a run that has diverged or not ended, and warn of a missed target or an inexact method."""
     if not record.has_models:
         raise ConfigError(f"{folder} {record.shortfall}: give the folder of another run")
     if not (folder / "final.npz").exists():
@@ -143,6 +143,9 @@ def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
     require_scaling(folder, record.data)
     if record.shortfall and not best:
         log.warning(Notice.of(Topic.FOLDER, f"{folder} {record.shortfall}"))
+    elif record.exact is False:
+        inexact = f"{record.label} does not converge to the optimum ({record.floor_reason})"
+        log.warning(Notice.of(Topic.COEFFICIENT_ERROR, f"the coefficients of {folder} may be inaccurate: {inexact}"))
 
 
 def _parameters(models: Models, row: int | None) -> Array:
