@@ -99,12 +99,13 @@ def references(e: Experiment) -> dict[str, str]:
 
 
 def unverifiable_code(e: Experiment) -> str:
-    """Describe a loss, a metric or an object in memory, which may compute otherwise with the same digest, or return ""."""
+    """Describe a user's code that may compute otherwise with the same digest, as after reading a file, or return ""."""
     for key, reference in references(e).items():
-        if objects.is_object(reference) and key not in RESULTS:
+        if key in RESULTS:
+            continue
+        if objects.is_object(reference):
             return f"the object {objects.shown(reference)}"
-        if key.startswith(("problem.", "record.")) and key != "problem.model":  # The model's weights have a digest.
-            return reference
+        return reference
     return ""
 
 

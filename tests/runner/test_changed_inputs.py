@@ -78,9 +78,9 @@ def test_other_data_or_weights_give_a_new_run_and_keep_the_old(keys):
     if keys:
         pytest.importorskip("torch")
     first = run(**keys)
-    assert run(**keys).again
+    assert run(resume=True, **keys).again
     write_data(1)
-    assert not np.array_equal(run(**keys).x, first.x)
+    assert not np.array_equal(run(resume=True, **keys).x, first.x)
     (kept,) = first.folder.parent.glob(".outdated/*/1/final.npz")
     np.testing.assert_array_equal(np.load(kept)["x"], first.x)
 
@@ -124,3 +124,33 @@ def test_studies_and_tuning_run_again(command):
         write_data(seed)
         assert main([*command.split(), "--workers", "1"]) == 0
         assert any(Path().rglob(".outdated")) == is_outdated
+
+
+READERS = """
+from pathlib import Path
+from decentral.algorithms import NIDS
+class Method(NIDS):
+    def round(self, s, k, hood, oracle):
+        s = super().round(s, k, hood, oracle)
+        s.x *= float(Path("factor").read_text())
+        return s
+def net(features, classes):
+    from torch import nn
+    return nn.Sequential(nn.LeakyReLU(float(Path("factor").read_text())), nn.Linear(features, classes))
+"""
+
+
+@pytest.mark.parametrize("key", ["algorithm", "problem"])
+def test_a_file_that_a_method_or_a_model_reads_is_read_again(key):
+    Path("readers.py").write_text(READERS)
+    job = {"graph": "path:2", "rounds": 2, "data": "synthetic", "algorithm": "readers.py:Method", "step_size": 0.1}
+    if key == "problem":
+        pytest.importorskip("torch")
+        job |= {"algorithm": "d-psgd", "problem": {"name": "torch", "model": "readers.py:net"}}
+    Path("factor").write_text("1")
+    first = decentral.run(job)
+    Path("factor").write_text("0.5")
+    second = decentral.run(job)
+    assert not np.array_equal(second.x, first.x)
+    np.testing.assert_array_equal(second.x, decentral.run(job, force=True).x)
+    assert decentral.run(job, resume=True).again
