@@ -95,7 +95,7 @@ def read_file(
         site: Whether each agent has a file of its own. Then the file may lack columns of `drop`, and
             LibSVM text keeps its indices.
         sheet: The sheet of a workbook.
-        reader: An earlier version, to read tables as that version did.
+        reader: An earlier version, to read tables and folders as that version did.
         labels, test_labels: If `path` and `test` are .npy files, those with their labels.
         on_demand: Whether large dense arrays and folders of images become `lazy.Rows`.
         numeric: The columns that are features even if they look like identifiers.
@@ -250,7 +250,7 @@ class _Files:
         ignored = self.keys.given()
         if regression:
             ignored.append("data.regression")
-        parts = [pictures(path, size, self.on_demand and not site) for path in self.paths]
+        parts = [pictures(path, self.keys.rules, size, self.on_demand and not site) for path in self.paths]
         unit = pixels.common_unit(part.unit for part in parts)
         raw = _joined([pixels.in_unit(part, unit) for part in parts], self.paths)
         notes = [note for part in parts for note in part.notes]

@@ -25,8 +25,9 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.data import byte_strings, lazy, limits, masks, pixels, scratch, sparse
+from decentral.data import byte_strings, image_folders, lazy, limits, masks, pixels, scratch, sparse
 from decentral.data.dataset import USE_TASK, Raw
+from decentral.data.rules import Rules
 from decentral.errors import DataError, need
 from decentral.registry import objects, own_function
 from decentral.registry.seeding import call_seeded
@@ -245,12 +246,13 @@ def _pair(data: Any, i: int) -> tuple[Array, Array]:
     raise DataError(f"item {i} ({type(item).__name__}) is not a pair of a numeric array and a target: {USE_TASK}")
 
 
-def pictures(folder: Path, size: int = 32, on_demand: bool = False) -> Raw:
+def pictures(folder: Path, rules: Rules, size: int = 32, on_demand: bool = False) -> Raw:
     """Read a subfolder of images for each class, resized to shape (3, size, size) and flattened. Raises DataError."""
     Image = need("PIL.Image", "a folder of images", error=DataError)
     if isinstance(size, bool) or not isinstance(size, int) or size < 1:
         raise DataError(f"data.size = {size!r}: give the side length in pixels, such as 32")
-    files = [file for file in sorted(folder.glob("*/*")) if file.suffix.lower() in Image.registered_extensions()]
+    suffixes = Image.registered_extensions()
+    files = [file for file in image_folders.files_in(folder, rules) if file.suffix.lower() in suffixes]
     if not files:
         raise DataError(f"{folder} has no images: it must hold a folder for each class, with its images")
 
@@ -281,7 +283,7 @@ def pictures(folder: Path, size: int = 32, on_demand: bool = False) -> Raw:
                 place[:] = pixels.converted(pixels.resized(picture, size), own_unit, unit)
         return X.reshape(len(X), 3 * size**2)
 
-    labels = np.array([file.parent.name for file in files])
+    labels = np.array([image_folders.class_of(file, folder) for file in files])
     image_bytes = 3 * size**2 * np.dtype(pixels.TYPES[unit]).itemsize
     if on_demand and len(files) * image_bytes > lazy.SMALL:
         limits.require(image_bytes, f"{folder}: an image of {size} x {size} pixels", "Give a smaller data.size")

@@ -14,6 +14,7 @@ import numpy as np
 
 from decentral.data import files
 from decentral.data.dataset import Raw
+from decentral.data.table_migration import FLAT_READER
 from decentral.data.table_source import as_list
 from decentral.state import Array
 
@@ -29,11 +30,12 @@ def read_file(
     drop: list[Column] | Column | None = None,
     missing: str = "refuse",
     size: int | None = None,
+    reader: str = FLAT_READER,
 ) -> Raw:
     """The samples of a file; the arguments are those of `files.read_file`."""
     path = Path(path).expanduser()
     if path.is_dir() or path.suffix.lower() not in (".csv", ".tsv"):
-        return files.read_file(path, regression=regression, size=size, sparse=False)
+        return files.read_file(path, regression=regression, size=size, sparse=False, reader=reader)
     raw = _read_table(path, "label" if label is None else label, group, as_list(drop), missing == "drop")
     if regression:
         raw.labels = raw.labels.astype(np.float64)

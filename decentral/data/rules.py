@@ -14,8 +14,10 @@ from decentral.data.typed_table import Column, Kind
 
 
 class Rules:
-    """How this version reads a table. The methods are in the order of their use."""
+    """How this version reads a table, or a folder of images. The methods are in the order of their use."""
 
+    lists_subfolders = True
+    """Whether a class of images has those in its subfolders too, and no hidden files."""
     refuses_names = True
     checks_last_row = True
     """Whether a single sum makes the last row a total."""

@@ -24,7 +24,9 @@ from decentral.data.typed_table import TRUTH, Column, Kind, is_marker, is_number
 from decentral.errors import DataError
 
 READER = "0.19.0"
-"""What a checkpoint records if data.reader is not set."""
+"""What a checkpoint records if data.reader is not set. It is the last version that has changed the reading of tables."""
+FLAT_READER = "0.19.0"
+"""The value of data.reader that changes only the listing of images. The digest of a run covers that listing in its place."""
 LENIENT_READER = "0.16.0"
 """The value of data.reader with which doubts are no reason to refuse a table, or to leave out a part of it."""
 SUMMARY = re.compile(r"(?i)(grand |sub)?(total[se]?|sum|summe|suma|somme|gesamt|razem|average|mean) ?:?")
@@ -35,11 +37,15 @@ WINDOWS = {0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) 
 """Maps the bytes that "surrogateescape" preserves, because they are not UTF-8, to their Windows-1252 characters."""
 
 
-class Rules018(Rules):
+class Rules019(Rules):
+    lists_subfolders = False
+
+
+class Rules018(Rules019):
     checks_last_row = False
 
 
-class Rules017(Rules):
+class Rules017(Rules019):
     """Version 0.17.0 guessed totals in text and workbooks, and row numbers at each site. What it accepted is not checked again."""
 
     refuses_names = False
@@ -83,7 +89,7 @@ class Rules017(Rules):
         return Counters(left_out[: len(features) - 1])
 
 
-class Rules016(Rules):
+class Rules016(Rules019):
     """Up to version 0.16.0, totals were samples, row numbers were features, and every mark was a decimal one."""
 
     refuses_names = False
@@ -141,7 +147,13 @@ class Rules02(Rules016):
         _parse_again(table, label, has_types=False)
 
 
-EARLIER = {"0.2.0": Rules02(), LENIENT_READER: Rules016(), "0.17.0": Rules017(), "0.18.0": Rules018()}
+EARLIER = {
+    "0.2.0": Rules02(),
+    LENIENT_READER: Rules016(),
+    "0.17.0": Rules017(),
+    "0.18.0": Rules018(),
+    FLAT_READER: Rules019(),
+}
 
 
 def rules_of(reader: Any) -> Rules:
@@ -150,7 +162,7 @@ def rules_of(reader: Any) -> Rules:
         return Rules()
     if not isinstance(reader, str) or reader not in EARLIER:
         versions = " or ".join(f'"{version}"' for version in EARLIER)
-        raise DataError(f"data.reader = {reader!r}: give {versions} to read tables as that version did, or remove it")
+        raise DataError(f"data.reader = {reader!r}: give {versions} to read data as that version did, or remove it")
     return EARLIER[reader]
 
 

@@ -118,6 +118,15 @@ def require_intercept(e: Experiment) -> None:
         )
 
 
+def keeps_coordinates(e: Experiment) -> bool:
+    """Whether problem.precondition is "auto" beside a fixed step size, and so cannot turn itself on."""
+    if problems.preconditioning_of(e.problem) != AUTO:
+        return False
+    method, estimator = e.method()
+    step_sizes = (getattr(method, "step_size", None), getattr(estimator, "step_size", AUTO))
+    return bool(e.schedule.a) or any(step_size != AUTO for step_size in step_sizes)
+
+
 def is_published_matrix(e: Experiment, dataset: Dataset) -> bool:
     """Whether a published run has data that are no table with named columns. Their condition number may be chosen."""
     return e.published and not (e.data.get("name") == "file" and dataset.columns)

@@ -14,6 +14,7 @@ import unicodedata
 from annotationlib import Format
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,15 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
-from decentral.experiment import auto_rounds, factors, objective_migration, own_data, written
+from decentral.experiment import (
+    auto_rounds,
+    default_length,
+    factors,
+    inputs_migration,
+    objective_migration,
+    own_data,
+    written,
+)
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
@@ -34,7 +43,9 @@ from decentral.kernels import devices
 from decentral.kinds import kind_of
 from decentral.registry import construct, named
 from decentral.registry.first_keys import drop_new_defaults
+from decentral.roles import flat
 from decentral.storage.records import read_run_record
+from decentral.storage.run_record import RunRecord
 from decentral.text_files import open_text
 
 log = logs.Logger(__name__)
@@ -72,16 +83,27 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
     if is_stored and problems.PRECONDITION not in table.get("problem", {}):
         experiment = objective_migration.as_in_0_18(experiment)
     if is_stored:
-        return _with_recorded_origins(experiment, table, overrides, Path(path).parent)
+        return _as_recorded(experiment, table, overrides, Path(path).parent)
     return experiment
 
 
-def _with_recorded_origins(e: Experiment, table: dict[str, Any], overrides: list[Override], folder: Path) -> Experiment:
-    """The config.toml of a run folder lists all defaults. Its run.json says which keys the user wrote."""
+def _as_recorded(e: Experiment, table: dict[str, Any], overrides: list[Override], folder: Path) -> Experiment:
+    """Add what only the run.json beside a stored configuration tells."""
     try:
         record = read_run_record(folder)
     except DecentralError:  # The configuration of a damaged run is still valid.
         return e
+    e = _with_recorded_origins(e, table, overrides, record)
+    has_same_path = e.data.get("path") == flat(table).get("data.path")
+    if has_same_path and inputs_migration.is_of_0_19(record):
+        return inputs_migration.with_flat_listing(e)
+    return e
+
+
+def _with_recorded_origins(
+    e: Experiment, table: dict[str, Any], overrides: list[Override], record: RunRecord
+) -> Experiment:
+    """The config.toml of a run folder lists all defaults. Its run.json says which keys the user wrote."""
     if not isinstance(table.get("algorithm"), dict):
         return e
     sources = {key: origin[0] for key, origin in record.sources.items()}
@@ -190,6 +212,22 @@ def parse(
     messages = list(override(content, overrides))
     content = with_expanded_paths(content)
     _check_top_level(content)
+    length: dict[str, Any] = {}
+    if default_length.is_open(content):
+        with logs.listening(mute=True):
+            without = _experiment(deepcopy(content), name, say)
+        length = default_length.keys_for(without, content)
+    experiment = _experiment(content | length, name, say)
+    if length:
+        experiment = default_length.marked(experiment, without)
+    with logs.listening(logs.to_callback(say)):
+        for message in messages:
+            log.info(message)
+    return experiment
+
+
+def _experiment(content: dict[str, Any], name: str, say: logs.Say | None) -> Experiment:
+    """Build the experiment of a configuration whose overrides are applied. Its tables are changed."""
     objective = own_data.pop_objective(content)
     content["graph"] = _graph(content.get("graph", {}))
     content.get("transport", {}).pop("calls", None)  # old run folders have this key
@@ -230,9 +268,6 @@ def parse(
         experiment = replace(experiment, problem=experiment.problem | of_metrics)
     if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):
         experiment = replace(experiment, graph=replace(experiment.graph, topology="complete"))
-    with logs.listening(logs.to_callback(say)):
-        for message in messages:
-            log.info(message)
     return experiment
 
 

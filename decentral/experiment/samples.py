@@ -14,6 +14,7 @@ from decentral.algorithms.base import UNRELAXED, freedoms, is_auto, local_steps_
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
+from decentral.experiment.default_length import with_fixed_work
 from decentral.experiment.published import is_bound
 from decentral.experiment.schema import Experiment
 from decentral.experiment.written import with_table
@@ -82,6 +83,7 @@ def local_steps_key(experiment: Experiment) -> str:
 
 def with_samples(experiment: Experiment, samples: int, option: str) -> Experiment:
     """Set the batch size so that an agent uses `samples` samples per round. Raises ConfigError, which names the `option`."""
+    experiment = with_fixed_work(experiment)
     method, estimator = experiment.method()
     given = f"{option} = {samples}"
     if experiment.has_auto_rounds:

@@ -18,10 +18,11 @@ from msgspec.structs import force_setattr, replace
 from decentral import algorithms, estimators, problems
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
-from decentral.data import site_paths, sites
+from decentral.data import image_folders, site_paths, sites
 from decentral.data.dataset import PENALIZED
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.registry import RECIPES
+from decentral.data.table_migration import FLAT_READER, rules_of
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import starts
 from decentral.experiment.factors import FACTORS, check_sweep
@@ -105,7 +106,14 @@ LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
 
 
 def once_implied(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return how 0.18.0 wrote the keys of a user's linear loss, if they ask for what it did. None stands for no key."""
+    """Return how earlier releases wrote the keys that ask for what they did unasked. None stands for no key."""
+    implied = _linear_loss_of_0_18(settings)
+    if settings.get("data.reader") == FLAT_READER:
+        implied["data.reader"] = None
+    return implied
+
+
+def _linear_loss_of_0_18(settings: Mapping[str, Any]) -> dict[str, Any]:
     intercept = settings.get("data.intercept")
     if settings.get("problem.name") in problems.NAMES or settings.get("problem.precondition") is not False:
         return {}
@@ -196,7 +204,8 @@ class Experiment(Top, frozen=True, dict=True):
         name: The name of the run. Its folder is out/name-digest.
         out: The folder that holds the run folders.
         seed: The seed of all random draws.
-        rounds: The maximum number of rounds, or "auto" to solve a smooth convex problem to its target.
+        rounds: The maximum number of rounds, or "auto" to solve a smooth convex problem to its target. Without `rounds`
+            and `target`, an exact method on your own linear data runs until its coefficients are accurate.
         target: A level for each of some metrics. The run stops when all are at or below their level.
         dtype: The floating-point type of models and data. "model" is that of a task's module.
         device: "cpu", "cuda" or "cuda:N".
@@ -463,7 +472,7 @@ class Experiment(Top, frozen=True, dict=True):
         for key in () if per_agent else site_paths.FILE_KEYS:
             if key not in table.get("data", {}) or (key == "test" and not isinstance(table["data"][key], str)):
                 continue
-            table["data"][key] = _data_content(key, Path(str(table["data"][key])))
+            table["data"][key] = _data_content(key, Path(str(table["data"][key])), self.data.get("reader"))
         if starts.is_file(self.x0):
             table["x0"] = file_digest(table["x0"])
         table["record"]["metrics"] = [_by_content(metric) for metric in self.record.metrics]
@@ -592,11 +601,11 @@ def _by_content(value: Any) -> Any:
     return file_digest(path) + colon + attribute if path.endswith(".py") else value
 
 
-def _data_content(key: str, path: Path) -> str:
+def _data_content(key: str, path: Path, reader: Any) -> str:
     """The digest of the file, or folder of images, that a key of [data] names."""
     if key == "labels" and not path.exists():
         raise ConfigError(f'data.labels: there is no file "{path}"{from_here(str(path))}. For a column, set data.label')
-    images = sorted(filter(Path.is_file, path.glob("*/*"))) if path.is_dir() else []
+    images = image_folders.files_in(path, rules_of(reader)) if path.is_dir() else []
     if not images and (path.is_dir() or {*"{*"} & {*str(path)} and not path.exists()):
         why = "it is not a regular file" if path.is_dir() else "there is no such file"
         raise ConfigError(

@@ -11,8 +11,10 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
+from decentral.data import image_folders
 from decentral.data.rank_samples import TableWithSamples, is_per_rank, samples_of
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, unclaimed
+from decentral.data.table_migration import rules_of
 from decentral.errors import ConfigError, listed
 from decentral.registry import from_here
 from decentral.state import Array
@@ -49,7 +51,7 @@ def site_digests(table: Mapping[str, Any], node: str, nodes: Sequence[str]) -> d
             continue
         path = file_of(table[key], node)
         if os.path.isdir(path):
-            images = filter(os.path.isfile, sorted(path.glob("*/*")))
+            images = image_folders.files_in(path, rules_of(table.get("reader")))
             parts += [f"{one.relative_to(path)} {file_digest(one)}" for one in images]
         else:
             parts.append(file_digest(path, partial(_if_missing, table, key, node, nodes)))

@@ -18,6 +18,7 @@ import numpy as np
 from decentral import host
 from decentral.networks.task import Task, users_code
 from decentral.networks.tensors import import_torch
+from decentral.registry.fingerprint import code_digest
 from decentral.registry.seeding import seeded
 
 PROBES = 4
@@ -227,6 +228,14 @@ def of_object(task: Task) -> str:
     for group in task.param_groups:
         parts.append({**group, "params": sorted(names[id(parameter)] for parameter in group["params"])})
     return _digest(parts)
+
+
+def of_code(task: Task) -> str:
+    """The digest of the user's functions and layers in a task, with every constant. `of_object` lacks some, such as slices."""
+    functions: list[Any] = [task.loss, task.metrics, task.collate_fn, task.weight, task.predict]
+    functions += [task.has_sites and task.train, task.has_site_tests and task.test]
+    functions += [*task.score_functions.values(), *task.model.modules()]
+    return code_digest(functions)[:8]
 
 
 def _floats(variables: Mapping[str, Any]) -> dict[str, float]:

@@ -19,14 +19,31 @@ if TYPE_CHECKING:
 OBJECT = "object-"
 """With a digest after it, this is the value of `problem.task` for a Task that was given from Python."""
 _objects: dict[str, Task] = {}
+_present_names: dict[str, str] = {}
+"""For each name that releases up to 0.19.0 gave to a Task object, the one that it stands for."""
 
 
 def register(task: Task) -> str:
     """Return the name under which a configuration of this process refers to a Task object."""
     _initialize_lazy_layers(task, 0, has_workers=True)
-    name = OBJECT + task_digest.of_object(task)
+    name = f"{OBJECT}{task_digest.of_object(task)}-{task_digest.of_code(task)}"
     _objects[name] = task
+    former_name(name)
     return name
+
+
+def former_name(name: str) -> str:
+    """Return the name that releases up to 0.19.0 gave to a Task object, and let it stand for this one from now on."""
+    former = "-".join(name.split("-")[:2])
+    if former != name and name in _objects:
+        _objects[former] = _objects[name]
+        _present_names[former] = name
+    return former
+
+
+def present_name(name: Any) -> str:
+    """Return the name that a `former_name` stands for, or "" for any other value."""
+    return _present_names.get(name, "")
 
 
 def is_object(name: str) -> bool:

@@ -17,9 +17,10 @@ from zlib import crc32
 import numpy as np
 
 from decentral import host, logs
-from decentral.data import lazy, scratch
+from decentral.data import image_folders, lazy, scratch
 from decentral.data.site_paths import FILE_KEYS
-from decentral.errors import listed
+from decentral.data.table_migration import rules_of
+from decentral.errors import DataError, listed
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data
 from decentral.graph import Graph
@@ -74,19 +75,19 @@ def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
         return True
     stamps = []
     for key in FILE_KEYS:
-        with suppress(KeyError, TypeError, ValueError, OSError):  # The key names no file here.
-            stamps.append(stamp(Path(e.data[key]).expanduser()))
+        with suppress(KeyError, TypeError, ValueError, OSError, DataError):  # The key names no file here.
+            stamps.append(stamp(Path(e.data[key]).expanduser(), e.data.get("reader")))
     differs = stamps != ranks.share(lambda: stamps)
     return not ranks.sum(np.array([float(differs)]))[0]
 
 
-def stamp(path: Path) -> list[int]:
+def stamp(path: Path, reader: str | None = None) -> list[int]:
     """Return the size and a checksum of evenly spaced blocks of a file. For a folder of images they cover its listing."""
     checksum = 0
     if path.is_dir():
-        files = sorted(path.glob("*/*"))
+        files = image_folders.files_in(path, rules_of(reader))
         checksum = crc32(os.fsencode("\n".join(str(file.relative_to(path)) for file in files)))
-        for file in filter(Path.is_file, files[:: max(1, len(files) // BLOCKS)]):
+        for file in files[:: max(1, len(files) // BLOCKS)]:
             checksum = crc32(file.read_bytes(), checksum)
         return [len(files), checksum]
     size = path.stat().st_size

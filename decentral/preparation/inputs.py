@@ -25,12 +25,15 @@ from decentral.experiment.assembly import Data, build_graph
 from decentral.kinds.base import SITE
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.networks import task_loading
 from decentral.registry import built_in_sources, objects
 from decentral.registry.sources import code_digest, code_files, is_reference
 from decentral.storage.run_record import Inputs, RunRecord
 
 DATA = "the data"
 GRAPH = "the graph"
+TASK_OBJECT = "the Task object"
+"""A run that keeps a former name of its task records the present one."""
 RESULTS = {"graph.topology": GRAPH, "data.name": DATA}
 """The keys of the functions whose results have digests, with the descriptions of these."""
 SITE_PATTERN = re.compile(SITE.format(r"(\d+)"))
@@ -44,6 +47,8 @@ def _cheap_digests(e: Experiment, with_libraries: bool = False, line_end: bytes 
             yield f"the code of {key}", code_digest(name, with_libraries, line_end)
     if "graph.topology" in named:
         yield GRAPH, _graph_digest(e)
+    if name := task_loading.present_name(e.problem.get("task")):
+        yield TASK_OBJECT, name
     yield from _built_in_digests(e)
 
 

@@ -13,6 +13,7 @@ from decentral.data.dataset import FREE, PENALIZED
 from decentral.data.rank_samples import is_per_rank
 from decentral.experiment import Experiment, own_data
 from decentral.experiment.assembly import Data
+from decentral.experiment.own_data import keeps_coordinates as keeps_coordinates
 from decentral.experiment.schema import BENCHMARK, BY_FORMAT, POOLED, with_essence
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
@@ -41,15 +42,6 @@ def for_task(e: Experiment, task: Any) -> Experiment:
     if e.objective == AUTO and named(e.data.get("split", {}), "data.split").get("name") == "group":
         return e
     return _in_same_folder(own_data.as_benchmark(e), e)
-
-
-def keeps_coordinates(e: Experiment) -> bool:
-    """Whether problem.precondition is "auto" beside a fixed step size, and so cannot turn itself on."""
-    if problems.preconditioning_of(e.problem) != AUTO:
-        return False
-    method, estimator = e.method()
-    step_sizes = (getattr(method, "step_size", None), getattr(estimator, "step_size", AUTO))
-    return bool(e.schedule.a) or any(step_size != AUTO for step_size in step_sizes)
 
 
 def with_problem(e: Experiment, table: dict[str, Any]) -> Experiment:

@@ -13,12 +13,12 @@ import dis
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from hashlib import sha256
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from types import CodeType, FunctionType, MappingProxyType, ModuleType
+from types import CodeType, EllipsisType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -58,6 +58,51 @@ def fingerprint(value: Any) -> Fingerprint:
     walk = _Walk()
     walk.add(value)
     return Fingerprint(walk.whole.hexdigest(), sha256(b"".join(sorted(walk.codes))).hexdigest(), walk.unseen)
+
+
+def code_digest(callables: list[Any]) -> str:
+    """Return the digest of the user's code that these callables lead to. Of its values, only literal defaults count."""
+    functions: list[FunctionType] = []
+    classes: set[type] = set()
+    pending = list(callables)
+    while pending:
+        value = pending.pop()
+        if isinstance(value, partial):
+            pending.append(value.func)
+        elif isinstance(value, MethodType):
+            pending += [value.__func__, value.__self__]
+        elif isinstance(value, staticmethod | classmethod):
+            pending.append(value.__func__)
+        elif isinstance(value, FunctionType):
+            pending += filter(None, [vars(value).get("__wrapped__")])
+            if value not in functions and not is_library(value.__globals__.get("__name__")):
+                functions.append(value)
+                pending += filter(callable, _variables(value).values())
+        elif callable(value):
+            for kind in (value if isinstance(value, type) else type(value)).__mro__:
+                if kind not in classes and not is_library(kind.__module__):
+                    classes.add(kind)
+                    pending += [member for name, member in vars(kind).items() if name not in BOOKKEEPING]
+    parts = []
+    for function in functions:
+        defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        parts += [_literal(function.__code__), *map(_literal, defaults)]
+    return sha256(repr(parts).encode()).hexdigest()
+
+
+def _literal(value: Any) -> str:
+    """Return a text for a constant of a code object that is the same in every process, or "" for any other value."""
+    if isinstance(value, CodeType):
+        return _literal((value.co_code, value.co_names, value.co_consts))
+    if isinstance(value, slice):
+        return f"slice{_literal((value.start, value.stop, value.step))}"
+    if isinstance(value, frozenset):
+        return f"set({', '.join(sorted(map(_literal, value)))})"
+    if isinstance(value, tuple):
+        return f"({', '.join(map(_literal, value))})"
+    if isinstance(value, str | bytes | int | float | complex | EllipsisType | None):
+        return repr(value)
+    return ""
 
 
 @cache
@@ -145,8 +190,7 @@ class _Walk:
             yield from (str(value.dtype), tuple(value.shape))
             yield value.detach().to_dense().cpu().contiguous().view(-1).view(torch.uint8).numpy()
         elif isinstance(value, CodeType):
-            constants = [constant for constant in value.co_consts if isinstance(constant, int | float | str)]
-            self.codes.add(value.co_code + repr([value.co_names, constants]).encode())
+            self.codes.add(_literal(value).encode())
             yield from (value.co_code, value.co_exceptiontable, value.co_names, value.co_varnames, value.co_consts)
         elif isinstance(value, FunctionType):
             yield from self._parts_of_function(value)

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from decentral import logs
+from decentral.algorithms.choice import Source
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, parse
 from decentral.experiment.remedy import as_options
@@ -74,6 +75,8 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
     what = record.finding
     match Cause(record.cause):
         case Cause.ROUND_LIMIT:
+            if record.sources.get("step_size", [""])[0] == Source.GIVEN:
+                what += f". The given step_size = {record.parameters['step_size']} may be too short: try without it"
             return _setting(
                 f"{what}. To continue it (decentral run needs --resume), use", {"max_rounds": 10 * e.max_rounds}
             )
