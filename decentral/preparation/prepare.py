@@ -31,6 +31,7 @@ from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.training import least_batch
 from decentral.experiment import Experiment, epochs, memory, own_data, starts
 from decentral.experiment.assembly import Data, build_graph
+from decentral.experiment.default_length import DefaultTarget
 from decentral.experiment.from_python import as_experiment
 from decentral.experiment.resolved import resolve_run
 from decentral.experiment.site_files import SiteTable
@@ -118,9 +119,12 @@ def setup(
     experiment = as_experiment(experiment)
     ranks.meet()
     with logs.listening(logs.to_callback(say), mute=ranks.rank > 0):
-        return build(
+        built = build(
             experiment, ranks, checkpoint, with_optimum=optimum, formulas=formulas, restart=again, losses=losses
         )
+    if isinstance(experiment.target, DefaultTarget):  # No target ends the user's own loop.
+        return built.amended(rounds=experiment.target.without.rounds)
+    return built
 
 
 def build(

@@ -36,7 +36,7 @@ from decentral import algorithms, compressors, data, logs
 from decentral.algorithms.base import open_choices
 from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
-from decentral.experiment import Experiment, parse, shell
+from decentral.experiment import Experiment, default_length, parse, shell
 from decentral.experiment.factors import FACTORS
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import SHORT, Override, override, read, written_table
@@ -188,9 +188,12 @@ def _planned(tables: dict[str, Any], overrides: Sequence[Override], path: Path) 
     for written, taken in combinations:
         example = _run_of(study, base, [*changes, *sweeps.override(swept, shared, taken)], taken, first)
         examples.append((example, list(dropped_keys(shared, written, taken, example.experiment))))
+    has_common_target = all(example.experiment.target for example, _ in examples)
     dropped: dict[Dropped, list[str]] = {}
     for seed, (example, lacking) in itertools.product(seeds, examples):
         experiment = example.experiment
+        if not has_common_target:  # The runs are then compared after the same number of rounds.
+            experiment = default_length.undone(experiment)
         if "seed" not in example.varied:
             experiment = replace(experiment, seed=seed)
         # an uncompressed method is the same for all bits

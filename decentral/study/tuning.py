@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError, unknown
-from decentral.experiment import Experiment
+from decentral.experiment import Experiment, default_length
 from decentral.experiment.python_values import plain
 from decentral.launcher import launched
 from decentral.logs import byte_text, number
@@ -136,6 +136,8 @@ def tune(
 
 def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, join: bool) -> tuple[list[Tuning], int]:
     """Check the arguments of `tune`. Return a `Tuning` for each pair of a configuration and a method, and the workers."""
+    if search.goal not in COST_GOALS:  # It is a value after the last round.
+        cases = [(default_length.undone(e), method) for e, method in cases]
     experiment, trials, goal, samples = cases[0][0], search.trials, search.goal, search.samples_per_round
     if any(e.factors for e, _ in cases):
         raise ConfigError("tune chooses the values that algorithm.factors would scale: leave the factors out")
