@@ -49,7 +49,7 @@ INLINE double slope_of(int loss, double value, double target, i64 c) {
 /* Writes fresh and change (n, batch, outputs). A thread block serves one draw. Its warps share the products of each tile of the
  * features with each output, which go to the scratch array products (n, batch, tiles, outputs). table may be null. */
 template <typename Real>
-__global__ void __launch_bounds__(1024)
+__global__ void __launch_bounds__(1024, 1)
     minibatch_coefficients(const Real *X, const Real *targets, const i64 *samples, const Real *x, const Real *table,
                            double *products, Real *fresh, Real *change, i64 batch, i64 features, i64 outputs, int loss) {
     const i64 draw = blockIdx.x, sample = samples[draw], tiles = ceil_div(features, TILE);
