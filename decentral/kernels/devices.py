@@ -1,7 +1,7 @@
 """Selects a GPU, moves arrays to and from it, and calls the CUDA kernels.
 
 Methods, problems and compressors run the same code on a CPU and a GPU, because NumPy's functions accept CuPy arrays and
-`kernels.of(v)` returns the `Device` for them. The CPU still draws batches, evaluates metrics and writes files.
+`kernels.of(v)` returns the `Device` for them.
 
 Errors are deferred, so that the CPU need not wait for each kernel. A kernel flags invalid rows in device memory, and the
 next `Device.fetch` raises the error. That happens when messages go to other processes and when metrics are recorded. A

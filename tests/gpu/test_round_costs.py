@@ -30,5 +30,5 @@ def test_a_round_of_lt_admm_cc_stays_within_its_limits():
     counts = count_round(decentral.parse(table))
     kinds = counts.by_kind
     assert kinds["wait"] <= 1, str(counts)
-    assert kinds["to device"] + kinds["to host"] + kinds["device copy"] + kinds["memset"] <= 13, str(counts)
-    assert 0 < kinds["launch"] <= 50, str(counts)
+    assert kinds["to device"] + kinds["to host"] + kinds["device copy"] + kinds["memset"] <= 8, str(counts)
+    assert 0 < kinds["launch"] <= 26, str(counts)
