@@ -3,7 +3,7 @@
 1. `Facts` has the constants of the problem and the graph, and `measured_error` adds the compressor's error.
 2. `plan.make_plan` turns them into a `Plan`: where the trials run, which keys they vary, their budget and the restarts.
 3. One loop moves the step sizes, `compass.search`, from the method's own `formulas`. It has two scorers.
-   On a smooth convex problem, `search` uses the complete runs of `scorer`, and `horizons` spends their budget.
+   On a smooth problem whose L is known, `search` uses the complete runs of `scorer`, and `horizons` spends their budget.
    On any other, `climb` uses `own_models`. With rounds = "auto", `workload.choose` comes first.
 4. The result is a `Candidate`, or the `NoValues` that says why the formulas stay.
 5. `resolve.resolve` enters each value with its source into a `Choice`. After a failure, `safer` steps back.

@@ -40,7 +40,7 @@ class NoValues(Enum):
     """Why the method's formulas stay."""
 
     NO_TRIALS = "the plan has no trials"
-    AT_OPTIMUM = "zero is already the optimum"
+    AT_OPTIMUM = "the gradient is zero at their start"
     TOO_COSTLY = "their rounds were too costly"
     DIVERGED = "nothing converged"
 

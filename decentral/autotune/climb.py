@@ -1,4 +1,4 @@
-"""The searches for problems without a quadratic surrogate: nonconvex, nonsmooth or large ones, and consensus.
+"""The searches for problems without a quadratic surrogate: neural networks, nonsmooth or large problems, and consensus.
 
 Trials run the method itself, and start from its formulas.
 
@@ -51,12 +51,8 @@ REFINING_MOVES = ((2.0, 3.0), (2**0.5, 3.0))
 
 
 def sample_stride(facts: Facts) -> int:
-    """Losses and full gradients in a trial use one in this many samples."""
-    most = max(1, int(facts.samples // max(RATE_SAMPLES, RATE_BATCHES * facts.batch)))
-    if math.isnan(facts.L):
-        return most
-    needed = math.ceil(facts.agents * facts.samples * facts.d / c.MAX_DATA_ENTRIES)
-    return int(np.clip(needed, 1, most))
+    """If L is unknown, losses and full gradients in a trial use one in this many samples."""
+    return max(1, int(facts.samples // max(RATE_SAMPLES, RATE_BATCHES * facts.batch)))
 
 
 def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
@@ -106,6 +102,8 @@ def search_alone(subject: Subject, plan: Plan) -> Result:
     problem = subject.losses(np.arange(facts.agents), 1)
     hood = InProcess(setup.graph, setup.weights)
     alone = Setup(setup.method, hood, Oracle(problem, setup.oracle.estimator, hood.agents))
+    if subject.start is not None:
+        alone.start[...] = subject.start
     return search(alone, facts, Scorer(alone, facts, problem, trains_on_all=True), plan)
 
 
@@ -114,8 +112,8 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
     method = method_of(setup)
     names = list(plan.keys)
     space = Space(Formulas(method, facts), unit=1.0)
-    # A short trial on a convex problem may show that a longer step is faster, but not that a shorter one is.
-    only_grows = setup.problem.convex and names == [STEP]
+    # A short trial may show that a step is faster than that of a known L, but not that a shorter one is.
+    only_grows = STEP in names and not math.isnan(scorer.L)
 
     def score(point: Values, limit: Score) -> Score:
         if scorer.rounds_spent >= plan.trials * plan.rounds or (only_grows and point[STEP] < 1):
@@ -147,9 +145,12 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
 
 def _candidate(method: Method, facts: Facts, point: Values, names: list[str]) -> Method:
     """Return the method with multiples of its formulas for these keys. It mixes no more than it would without compression."""
-    usual = Formulas(method, facts).tuned(point[STEP])
+    formulas = Formulas(method, facts)
+    usual = formulas.tuned(point[STEP])
     values = {}
     for name in set(names) - {STEP}:
-        uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(point[STEP])
-        values[name] = min(point[name] * getattr(usual, name), getattr(uncompressed, name))
-    return replace(usual, **values)
+        values[name] = point[name] * getattr(usual, name)
+        if hasattr(method, "compressor"):
+            uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(point[STEP])
+            values[name] = min(values[name], getattr(uncompressed, name))
+    return formulas.capped(replace(usual, **values))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import product
+from itertools import chain, product
 
 from decentral.algorithms.amplifiers import STEP, is_strong, mixing_field
 from decentral.autotune import compass, moves
@@ -32,6 +32,8 @@ LUCK = 1.15
 """A winner was lucky if other draws need this multiple of its rounds."""
 SAFER_SCALES = (2**-0.25, 2**-0.5, 0.5)
 """The factors on its step size that are then tried."""
+LONG_SCALES = (2.0, 4.0, 8.0)
+"""The scales that are tried if no shorter step converges, and always on a nonconvex loss."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,7 @@ def best_point(
     floor_rounds: int,
     least_horizon: float = 0.0,
     overtime: float = 0.0,
+    is_convex: bool = True,
 ) -> Winner | None:
     """Return the best point that the budget finds, or None if all trials diverge.
 
@@ -67,15 +70,19 @@ def best_point(
         floor_rounds: The rounds of a run that has an error floor. For an exact one it is 0, and they have no influence.
         least_horizon: The fewest rounds of a trial that does not reach the target.
         overtime: Further seconds for longer trials, if none of the first has reached it.
+        is_convex: If not, a short step may linger at a saddle point with a small error, while a far longer one leaves it.
     """
     is_noisy = trials.estimator is not None and trials.estimator.name == "sgd"
     horizon = max(trials.affordable_rounds / TRIALS, least_horizon, WARM_UP)
     horizon = min(horizon, floor_rounds or math.inf, NOISY_ROUNDS if is_noisy else math.inf)
     has_floor = floor_rounds > 0
-    scorer = CompleteRuns(space, trials, int(horizon), has_floor)
+    scorer = CompleteRuns(space, trials, int(horizon), has_floor, is_patient=not is_convex)
     reserve = RESERVE * trials.budget.seconds
     trials.budget.spend(reserve)
-    best = _improved(scorer, _screened(scorer, starts))
+    starts = _screened(scorer, starts)
+    if not is_convex and (start := _best_of(scorer, starts)):
+        starts = [start.values, *_with_long_steps(space, start.values)]
+    best = _improved(scorer, starts)
     trials.budget.spend(-reserve)
     if best is None:
         return None
@@ -110,12 +117,16 @@ def _best_of(scorer: CompleteRuns, points: Iterable[Values]) -> Trial[Cost] | No
 
 
 def _improved(scorer: CompleteRuns, starts: Sequence[Values], is_last: bool = False) -> Trial[Cost] | None:
-    """Move on from the best of the starts. If they all diverge, step back from the last."""
+    """Move on from the best of the starts. If they all diverge, step back from the last, and then try longer steps."""
     start = _best_of(scorer, starts)
     if start is None:  # A given value may need a smaller one of another key.
         lowered = product((starts[0], starts[-1]), scorer.space.fields, (4, 16))
         start = _best_of(scorer, [{**point, key: point[key] / divisor} for point, key, divisor in lowered])
-    points = scorer.space.steps_back(starts[-1]) if start is None else [start.values]
+    points: Iterable[Values]
+    if start is None:  # Under strong compression, only the gradient steps may damp the errors.
+        points = chain(scorer.space.steps_back(starts[-1]), _with_long_steps(scorer.space, starts[0]))
+    else:
+        points = [start.values]
     coarse, *fine = moves.directions(scorer.space)
     best = compass.search(points, [coarse], scorer, FAILED)
     if best is None or not (best.cost.is_finished or scorer.has_floor or is_last):
@@ -181,6 +192,12 @@ def _for_whole_run(scorer: CompleteRuns, best: Trial[Cost], rounds: int, is_nois
     if mixing and is_strong(space.method, space.formulas.facts.d):  # A smaller step size damps less.
         point[mixing] *= ratio
     return Winner(point, best.cost, "shortened for the length of the run")
+
+
+def _with_long_steps(space: Space, point: Values) -> list[Values]:
+    if STEP not in space.keys:
+        return []
+    return [{**point, STEP: scale} for scale in LONG_SCALES]
 
 
 def _scaled(point: Values, factor: float) -> dict[str, float]:

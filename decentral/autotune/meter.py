@@ -27,8 +27,8 @@ class Reading(NamedTuple):
 
     Attributes:
         miss: The largest ratio of a metric to its level. The target is met if it is at most 1.
-        error: What ranks an unfinished trial, relative to its value at zero.
-        spread: The squared gradient norm with the agents' disagreement, relative to its value at zero. It shows an
+        error: What ranks an unfinished trial, relative to its value at the start.
+        spread: The squared gradient norm with the agents' disagreement, relative to its value at the start. It shows an
             instability that has not reached the mean model yet.
         passes: The passes over the data that this reading has taken.
     """
@@ -64,6 +64,7 @@ class Meter:
         L: The smoothness, which converts the disagreement to a squared gradient norm.
         optimum: A minimizer, if the target `needs_optimum`.
         spread_weight: The error is a geometric mean of the relative miss and the spread, which has this weight.
+        start: Where all agents begin, shape (d,), or None for zero.
     """
 
     problem: Any
@@ -71,10 +72,15 @@ class Meter:
     L: float
     optimum: Array | None = None
     spread_weight: float = 0.0
+    start: Array | None = None
+
+    @cached_property
+    def first_model(self) -> Array:
+        return np.zeros(self.problem.d) if self.start is None else self.start
 
     @cached_property
     def first_error(self) -> float:
-        return grad_norm_sq(self.problem, np.zeros(self.problem.d))
+        return grad_norm_sq(self.problem, self.first_model)
 
     @cached_property
     def judges_agents(self) -> bool:
@@ -94,12 +100,12 @@ class Meter:
 
     @cached_property
     def first_miss(self) -> float:
-        miss, _, _ = self._measure(np.zeros((1, self.problem.d)))
+        miss, _, _ = self._measure(self.first_model[None])
         return max(miss, 1.03)
 
     @property
     def digits(self) -> float:
-        """The digits between zero and the target."""
+        """The digits between the start and the target."""
         return math.log10(self.first_miss)
 
     def read(self, k: int, x: Agents) -> Reading:

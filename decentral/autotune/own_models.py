@@ -29,8 +29,10 @@ from decentral.problems.pooled import objective
 from decentral.state import Agents, Array
 
 log = logs.Logger(__name__)
-LEARNED, FAR_BEHIND = 0.1, 0.5
-"""The share by which the agents' loss must fall, and that by which it may exceed the best trial's after a third of the rounds."""
+LEARNED = 0.1
+"""The share by which the agents' loss must fall."""
+FAR_BEHIND, BEHIND = 0.5, 0.1
+"""The share by which it may exceed the best trial's after a third of the rounds: without a target, and with one."""
 GAIN = 0.03
 """A trial wins if its score is lower than the best one by this share."""
 GROWTH = 10
@@ -74,10 +76,12 @@ class Scorer:
         facts: If they have an L, the score is the error of `error`, and otherwise the loss.
         sample: The losses of this rank's agents on the CPU, on which models are scored.
         trains_on_all: Whether gradients come from all samples of `setup`, and not from `sample`.
+        has_target: Whether the run ends at a target, so that a slow start counts against a trial.
     """
 
-    def __init__(self, setup: Setup, facts: Facts, sample: Problem, trains_on_all: bool):
+    def __init__(self, setup: Setup, facts: Facts, sample: Problem, trains_on_all: bool, has_target: bool = False):
         self.setup = setup
+        self.lag = BEHIND if has_target else FAR_BEHIND
         self.L = facts.L
         self.sample = sample
         self.training = sample
@@ -128,7 +132,7 @@ class Scorer:
                 return FAILED
             if rival is not None and scored and k == count // 3:
                 early = float(np.mean([self._loss(state, agent) for agent in scored]))
-                if rival.stage is Stage.LEARNED and early > rival.early + FAR_BEHIND * abs(rival.early):
+                if rival.stage is Stage.LEARNED and early > rival.early + self.lag * abs(rival.early):
                     return FAILED
             if k in late_rounds and scored:
                 losses += [self._loss(state, agent) for agent in scored[late_rounds.index(k) :: 3]]

@@ -47,7 +47,7 @@ MAX_MODEL_ENTRIES = 1 << 20
 MAX_SCORED_AGENTS = 1024
 """The largest graph that gets long trials on the ranks."""
 LARGE_ROUNDS = 40
-"""The rounds of a trial on a large convex problem."""
+"""The rounds of a trial on a large problem whose L is known."""
 TELLING_PASSES = 3
 """Until variance reduction has passed over the samples this often, a trial measures its early noise."""
 REFINING_TRIALS, REFINING_ROUNDS, REFINING_GRADIENTS = 9, 300, 1500
@@ -71,7 +71,7 @@ class Plan:
     Attributes:
         keys: Those that the trials vary.
         seconds: The budget of complete runs on the problem, in the counted seconds of `prices`; see `search`.
-        trials: The budget of `climb`, which serves the problems that are not smooth and convex, or too large.
+        trials: The budget of `climb`, which serves networks, consensus, and nonsmooth or large problems.
         rounds: The round in which the trials' errors are compared, or 0 if they run to the target whatever the run's length.
         holds_step: Whether the step size stays that of the formulas, and the trials only look for stable mixing.
         has_noise_floor: Whether the gradients are those of `sgd`.
@@ -118,8 +118,8 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
         return Plan('no step size is "auto"')
     if has_long_rounds(setup):
         plan = Plan("the curvature near the optimum gives the length of a round")
-    elif not setup.problem.convex or isinstance(setup.problem, Consensus):
-        plan = _without_optimum(setup, facts)
+    elif math.isnan(facts.L) or isinstance(setup.problem, Consensus):
+        plan = _without_smoothness(setup, facts, target)
     elif reason := _why_no_trials(method, facts):
         plan = Plan(reason)
     elif setup.problem.nonsmooth_term is not None or exceeds_one_rank(setup, facts):
@@ -154,11 +154,11 @@ def _in_proportion(plan: Plan, run_rounds: int | None) -> Plan:
 
 
 def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], keys: tuple[str, ...]) -> Plan:
-    """Return the plan for a smooth convex problem."""
+    """Return the plan for a smooth problem whose L is known."""
     method = method_of(setup)
     strong = is_strong(method, facts.d)
     is_sgd = facts.estimator == "sgd"
-    plan = Plan("the problem is smooth and convex", Place.PROBLEM, keys, SEARCH_SECONDS, has_noise_floor=is_sgd)
+    plan = Plan("the problem is smooth", Place.PROBLEM, keys, SEARCH_SECONDS, has_noise_floor=is_sgd)
     if setup.data is not None and setup.data.shares is not None:
         plan = replace(plan, why="the samples stay on their ranks", place=Place.SURROGATE)
     elif _data_entries(setup, facts) > MAX_SAMPLED_ENTRIES:
@@ -205,7 +205,7 @@ def _why_step_is_held(setup: Setup, facts: Facts, target: Mapping[str, float], p
 
 
 def _without_surrogate(setup: Setup, facts: Facts) -> Plan:
-    """Return the plan for a convex problem that is nonsmooth, or too large for rank 0."""
+    """Return the plan for a problem that is nonsmooth, or too large for rank 0."""
     method = method_of(setup)
     why, place, rounds = "the problem is large", Place.RANKS, LARGE_ROUNDS
     if setup.problem.nonsmooth_term is not None:
@@ -220,25 +220,26 @@ def _without_surrogate(setup: Setup, facts: Facts) -> Plan:
     return Plan(why, place, (STEP,), trials=REFINING_TRIALS, rounds=rounds)
 
 
-def _without_optimum(setup: Setup, facts: Facts) -> Plan:
-    """Return the plan for a neural network, another nonconvex loss, or consensus."""
+def _without_smoothness(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
+    """Return the plan for a neural network, another loss whose smoothness is unknown, or consensus."""
     method = method_of(setup)
-    why = "the losses are not known to be smooth and convex"
+    why = "the smoothness of the losses is unknown"
     if not is_small(setup, facts):
         return Plan("long trials are too costly for a task or a large model")
     if method.usual_step is not None:
         return Plan("the method has its own optimizer")
-    names = []
-    if is_strong(method, facts.d):
+    strong = is_strong(method, facts.d)
+    names = [STEP, mixing_field(method)]
+    if strong:
         names = [mixing_field(method), STEP, "reference_step", "penalty"]
-    elif not math.isnan(facts.L):
-        names = [STEP]
     if isinstance(setup.problem, Consensus):
         why = "consensus has no loss"
-        names = [name for name in names if name != STEP]
+        names = [name for name in names if strong and name != STEP]
     keys = tuple(name for name in names if name in open_keys(method, facts.d))
     if not keys:
         return Plan(why)
+    if len(keys) == 1 and not strong and not target:
+        return Plan("a single step size gets long trials only if the run has a target")
     gradients_per_round = tuned_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
     rounds = min(REFINING_ROUNDS, max(REFINING_GRADIENTS // gradients_per_round, c.RATE_ROUNDS))
     return Plan(why, Place.RANKS, keys, trials=REFINING_TRIALS, rounds=rounds)
@@ -251,8 +252,6 @@ def _why_no_trials(method: Method, facts: Facts) -> str:
         return "the step-size search does not support parts"
     if exchanges_mean(method):
         return 'the step-size search does not support exchange = "mean"'
-    if math.isnan(facts.L):
-        return "the losses are not known to be smooth and convex"
     if facts.estimator in LOCAL:
         return "the method has an error floor"
     if method.public:

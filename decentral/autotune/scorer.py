@@ -1,4 +1,4 @@
-"""The scorer of smooth convex problems. A trial is the run itself, with other random draws.
+"""The scorer of smooth problems. A trial is the run itself, with other random draws.
 
 It ends at the target, at divergence, or once it is behind the best trial. One that the budget ends before the target is
 ranked by its error.
@@ -94,7 +94,7 @@ class Trials:
         return self.budget.seconds / self.prices.round
 
     def run(self, method: Method, seed: int) -> Iterator[Reading]:
-        """Yield the readings of a run from zero, and pay for them. One that is not finite is the last."""
+        """Yield the readings of a run, and pay for them. One that is not finite is the last."""
         k = 0
         for reading in self._readings(method, seed):
             self.budget.spend((reading.k - k) * self.prices.round + (1 + reading.passes) * self.prices.gradient)
@@ -110,8 +110,9 @@ class Trials:
         self.hood.reseed(seed)
         least_step = math.ceil(2 * self.prices.gradient / self.prices.round)
         k, due = 0, least_step
+        start = np.tile(self.meter.first_model, (self.hood.n, 1))
         try:
-            for k, state in rounds(Setup(method, self.hood, oracle)):
+            for k, state in rounds(Setup(method, self.hood, oracle, start)):
                 progress.count_round()
                 if k == due:
                     due += max(least_step, k // READINGS)
@@ -127,7 +128,7 @@ class CompleteRuns:
     Attributes:
         horizon: The most rounds of a trial.
         has_floor: Whether the error may level off. A smaller step size then is behind at first, and ahead at the end.
-        is_patient: Whether a longer step than the best may lag. On a large graph, it does for most of its rounds.
+        is_patient: Whether a longer step than the best may lag. It may on a large graph, or on a nonconvex loss.
         costs: The cost of each point that has been tried.
     """
 

@@ -1,4 +1,4 @@
-"""The search for a smooth convex problem, in one process. Rank 0 runs it, so its result does not depend on the ranks.
+"""The search for a smooth problem whose L is known. Rank 0 runs it, so its result does not depend on the ranks.
 
 If the budget pays for enough rounds, the trials run on the problem. Otherwise they run on the `surrogate`, and go on
 from its best values on the problem only if a few complete runs are affordable there.
@@ -76,7 +76,7 @@ def _on_problem(testbed: Testbed, method: Method, plan: Plan, earlier: Candidate
     setup, facts = subject.setup, subject.facts
     problem = subject.losses(np.arange(facts.agents), 1)
     hood = InProcess(setup.graph, setup.weights)
-    meter = Meter(problem, subject.target, facts.L, spread_weight=_spread_weight(plan))
+    meter = Meter(problem, subject.target, facts.L, spread_weight=_spread_weight(plan), start=subject.start)
     if needs_optimum(subject.target):
         meter = replace(meter, optimum=optimum(problem, hood)[0])
     trials = Trials(meter, hood, setup.oracle.estimator, prices.on_problem(setup, facts), Budget(plan.seconds))
@@ -89,7 +89,7 @@ def _on_problem(testbed: Testbed, method: Method, plan: Plan, earlier: Candidate
         least_horizon = 1.5 * (earlier.rounds or 0.0)
     if formulas[STEP] < 0.5:  # The losses are far steeper at the start than near the optimum.
         starts.append(formulas)
-    winner = best_point(space, trials, starts, plan.rounds, least_horizon)
+    winner = best_point(space, trials, starts, plan.rounds, least_horizon, is_convex=setup.problem.convex)
     if winner is None:
         return NoValues.DIVERGED
     return _candidate(subject, plan, space, winner, meter, Place.PROBLEM)

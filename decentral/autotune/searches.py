@@ -83,10 +83,11 @@ class Searches:
             del table[FACTORS]
         key = f"{method} {table} {self.setup.oracle.estimator} {vars(self.facts)} {e.target} {self.plan!r}"
         key += f" {e.has_auto_rounds}"
-        if self.plan.place is Place.RANKS:  # These trials depend on the seed and the starting points.
+        start = self._start_of_trials()
+        if self.plan.place is Place.RANKS or start is not None:  # These depend on the seed and the starting points.
             key += e.essence
         if key not in self.cache:
-            self.cache[key] = self._search()
+            self.cache[key] = self._search(start)
         found: Result = self.cache[key]
         return found
 
@@ -113,16 +114,28 @@ class Searches:
             origin = Origin(Source.DERIVED, f"from {trials}, {found.derivation}")
         return dict.fromkeys(plan.keys, origin)
 
-    def _search(self) -> Result:
+    def _start_of_trials(self) -> Array | None:
+        """Return the start of agent 0 for trials on rank 0, or None if they begin at zero. COLLECTIVE.
+
+        On a nonconvex loss, zero may be a saddle point, or lead to another minimum than the run's start.
+        """
+        setup = self.setup
+        if setup.problem.convex or self.plan.place is Place.RANKS:
+            return None
+        start = setup.hood.sum(setup.start[setup.hood.agents == 0].sum(axis=0, dtype=np.float64))
+        return start if start.any() else None
+
+    def _search(self, start: Array | None) -> Result:
         """Run the trials of the plan. COLLECTIVE."""
         progress.add_keys(self.plan.keys)
         if self.plan.place is Place.RANKS:
-            scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
+            has_target = bool(self.experiment.target)
+            scorer = Scorer(self.setup, self.problem_facts, self.sample(), self.facts.stochastic, has_target)
             with self.ranks.aborting(ProblemError, DivergedError):
                 return climb.search(self.setup, self.facts, scorer, self.plan)
 
         def as_plain_data(losses: Losses) -> Any:
-            subject = Subject(self.setup, self.facts, losses, self.experiment.target)
+            subject = Subject(self.setup, self.facts, losses, self.experiment.target, start)
             found = climb.search_alone(subject, self.plan) if self.plan.trials else search.search(subject, self.plan)
             if isinstance(found, NoValues):
                 return found.value
@@ -139,7 +152,7 @@ class Searches:
         stride = climb.sample_stride(self.problem_facts)
         if setup.data is not None:
             stride = setup.data.safe_stride(stride)
-        if setup.data is None or stride == 1 or (setup.problem.convex and self.problem_facts.L > 0):
+        if setup.data is None or stride == 1 or self.problem_facts.L > 0:
             return setup.problem
         problem = setup.data.problem(self.experiment, setup.graph.ids[setup.hood.agents], stride)
         return with_mean_size(problem, setup.problem, stride)

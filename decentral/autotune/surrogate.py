@@ -7,6 +7,8 @@ Near the optimum, each f_i is modelled as a quadratic in r orthonormal direction
 L-BFGS finds the point of the expansion. V spans the steepest directions of the steepest agents, which determine
 stability, and iterates of L-BFGS, whose last ones differ in the flat directions that determine the rounds. The rest are
 Krylov vectors of the mean Hessian. Hessian-vector products are finite differences of gradients.
+
+The surrogate's zero is the start of the trials. On a nonconvex loss, the optimum is the local one that L-BFGS approaches.
 """
 
 from __future__ import annotations
@@ -149,14 +151,15 @@ def grad_norm_sq(problem: Problem, x: Array) -> float:
     return float(np.square(gradients_at(problem, x).mean(axis=0)).sum())
 
 
-def lbfgs_path(problem: Problem, L: float, level: float, gradients: int) -> list[Array]:
-    """Run L-BFGS from zero, and return its iterates.
+def lbfgs_path(problem: Problem, start: Array, L: float, level: float, gradients: int) -> list[Array]:
+    """Run L-BFGS from `start`, and return its iterates.
 
     It stops when ‖∇F‖² reaches `level` or has fallen by a factor of 1e10, or after `gradients` gradients.
-    F is convex and L-smooth, so the directional derivative tells whether a step was too long, and F is never evaluated.
+    F is L-smooth and is never evaluated: the directional derivative tells whether a step was too long. If F is not convex,
+    a step may cross a ridge, and the path may end where F curves downward.
     Nocedal. Updating quasi-Newton matrices with limited storage. Mathematics of Computation 1980.
     """
-    path, used, scale = [np.zeros(problem.d)], 1, 1 / L
+    path, used, scale = [start], 1, 1 / L
     g = gradients_at(problem, path[0]).mean(axis=0)
     level = max(level, 1e-10 * (g @ g))
     pairs: list[tuple[Array, Array, float]] = []
@@ -195,7 +198,7 @@ def random_basis(r: int, width: int) -> Array:
     return np.linalg.qr(Key(0, Purpose.TEST, 2, np.arange(r)).uniform(width).T - 0.5)[0].T
 
 
-def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
+def fit(problem: Problem, path: list[Array], r: int, width: int, is_convex: bool) -> Quadratics:
     """Fit the surrogate (1) in r directions at the last point of `path`, using 1 + `POWER_ITERATIONS` + r gradients.
 
     If `width` is less than d, the surrogate is embedded in `width` ≥ r dimensions.
@@ -214,7 +217,7 @@ def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
         q = hessian_times(unit(q))
     steepest = np.argsort(-np.linalg.norm(q, axis=1), kind="stable")[: max(1, r // 4)]
     iterates = [path[k] - x for k in np.linspace(1, len(path) - 1, r // 4, endpoint=False, dtype=int) if k < len(path)]
-    queue = [*q[steepest], x, *iterates, g.mean(axis=0)]
+    queue = [*q[steepest], x - path[0], *iterates, g.mean(axis=0)]
     fallback = list(Key(0, Purpose.TEST, 1, np.arange(2 * r)).uniform(d) - 0.5)
     V, B = np.zeros((0, d)), np.zeros((N, r, r))
     while len(V) < r:
@@ -226,7 +229,11 @@ def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
             product, k = hessian_times(np.repeat(V[-1:], N, axis=0)), len(V)
             B[:, k - 1, :k] = B[:, :k, k - 1] = product @ V.T
             queue.append(product.mean(axis=0))
-    c, deviations = np.einsum("nkl,l->nk", B, V @ x) - g @ V.T, g - g.mean(axis=0)
+    if not is_convex:  # Every trial would diverge along a direction in which the mean loss curves downward.
+        values, modes = np.linalg.eigh(B.mean(axis=0))
+        B += (modes * (np.abs(values) - values)) @ modes.T
+        m = abs(m)
+    c, deviations = np.einsum("nkl,l->nk", B, V @ (x - path[0])) - g @ V.T, g - g.mean(axis=0)
     captured = float(np.square(deviations @ V.T).sum() / max(np.square(deviations).sum(), 1e-300)) or 1.0
     return Quadratics(B, c, random_basis(r, width) if width < d else V, m, captured)
 

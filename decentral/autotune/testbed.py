@@ -35,12 +35,14 @@ class Subject:
         setup: Its method has keys on "auto".
         losses: Builds the losses of all agents.
         target: The levels of the metrics at which the run ends.
+        start: Where complete runs begin, shape (d,), or None for zero.
     """
 
     setup: Setup
     facts: Facts
     losses: Losses
     target: Mapping[str, float]
+    start: Array | None = None
 
     @property
     def method(self) -> Method:
@@ -55,7 +57,7 @@ class Testbed:
         problem: The losses from which it is fitted, which may have fewer samples and features than the run's.
         optimum: An approximate minimizer of `problem`.
         metric: "gap" or "grad_norm_sq" if the target has no other error, and otherwise "".
-        level: Its level, relative to its value at zero.
+        level: Its level, relative to its value at the start.
         initial: That value.
     """
 
@@ -69,10 +71,13 @@ class Testbed:
 
     @classmethod
     def fit(cls, subject: Subject, method: Method) -> Testbed | None:
-        """Fit the surrogate for trials of this method, or return None if zero is the optimum."""
+        """Fit the surrogate for trials of this method, or return None if the gradient vanishes at the start."""
         facts = subject.facts
         problem = _reduced(subject.setup, facts, subject.losses)
-        initial = grad_norm_sq(problem, np.zeros(problem.d))
+        start = np.zeros(problem.d)
+        if subject.start is not None and problem.d == facts.d:  # Only linear models get fewer features.
+            start = subject.start
+        initial = grad_norm_sq(problem, start)
         if not initial > 0:
             return None
         levels = levels_of(subject.target)
@@ -80,7 +85,7 @@ class Testbed:
         tolerance = 0.0
         if metric == "grad_norm_sq":
             tolerance = levels[metric] / (100 if method.floor else 1)
-        path = surrogate.lbfgs_path(problem, facts.L, tolerance, LBFGS_GRADIENTS)
+        path = surrogate.lbfgs_path(problem, start, facts.L, tolerance, LBFGS_GRADIENTS)
         optimum = path[-1]
         if metric == "gap":
             path, initial = _until_gap(problem, path, levels[metric])
@@ -90,7 +95,8 @@ class Testbed:
         width = rank
         if compressor_of(method).name != "identity":
             width = min(problem.d, c.WIDTH)
-        return cls(subject, problem, surrogate.fit(problem, path, rank, width), optimum, metric, level, initial)
+        model = surrogate.fit(problem, path, rank, width, subject.setup.problem.convex)
+        return cls(subject, problem, model, optimum, metric, level, initial)
 
     @cached_property
     def facts(self) -> Facts:

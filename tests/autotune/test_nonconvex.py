@@ -47,7 +47,7 @@ def test_a_rate_that_diverges_late_is_rejected(monkeypatch):
         return Score(Stage.LEARNED, 1 / trial.method.step_size)
 
     monkeypatch.setattr(Scorer, "_by_loss", by_loss)
-    assert decentral.setup(deep_network()).method.step_size == pytest.approx(0.15)
+    assert decentral.setup(deep_network(dual_step=0.01)).method.step_size == pytest.approx(0.15)
 
 
 def test_trials_begin_at_the_start_of_the_run(monkeypatch):
@@ -106,6 +106,28 @@ def test_all_methods_have_one_budget_and_a_large_model_none(name, is_large, monk
     else:
         assert len(tried) <= plan.REFINING_TRIALS
         assert tried[0] == formulas != tried[-1] == chosen
+
+
+@pytest.mark.parametrize(("has_target", "rounds"), [(False, 60), (True, 20)])
+def test_a_trial_that_starts_slowly_ends_early_only_in_a_run_with_a_target(has_target, rounds):
+    setup = decentral.setup(on_sorted_labels(name="choco-sgd", step_size=0.1, mixing_step=1.0))
+    scorer = Scorer(setup, setup.facts, setup.problem, True, has_target)
+    own = scorer.score(setup.method, ["step_size"], 60, 3, FAILED)
+    spent = scorer.rounds_spent
+    scorer.score(setup.method, ["mixing_step"], 60, 3, replace(own, early=own.early / 1.2))
+    assert scorer.rounds_spent - spent == rounds + 1
+
+
+@pytest.mark.usefixtures("short_search")
+def test_the_dual_step_of_a_method_without_a_compressor_is_varied(monkeypatch):
+    def by_loss(self, trial, count, *_):
+        self.rounds_spent += count
+        return Score(Stage.LEARNED, trial.method.dual_step)
+
+    monkeypatch.setattr(Scorer, "_by_loss", by_loss)
+    experiment = on_sorted_labels(name="lt-admm", step_size=0.1).table() | {"target": {"loss": 0.1}}
+    formula = decentral.setup(experiment, formulas=True).method.dual_step
+    assert decentral.setup(experiment).method.dual_step < formula / 2
 
 
 def test_gradient_tracking_on_a_nonconvex_loss_beats_its_formula():

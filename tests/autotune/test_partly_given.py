@@ -35,3 +35,16 @@ def test_the_run_reaches_its_target(tmp_path, method, compressor, estimator, giv
     }
     outcome = decentral.run(decentral.parse(configuration), try_remedies=False)
     assert outcome.status == "target" and outcome.rounds <= most_rounds
+
+
+def test_longer_steps_are_tried_if_all_shorter_ones_diverge(tmp_path):
+    algorithm = {
+        "name": "cedas",
+        "compressor": "top-k:5",
+        "dual_step": 1.0,
+        "mixing_step": 0.044,
+        "reference_step": 1.0,
+    }
+    keys = {"graph": "torus:3x4", "data": {"name": "breast-cancer", "split": "iid"}, "problem": {"l2": 0.01}}
+    keys |= {"target": {"grad_norm_sq_worst": 1e-8}, "rounds": 1500, "every": 10, "out": str(tmp_path)}
+    assert decentral.run(keys | {"algorithm": algorithm}, try_remedies=False).status == "target"

@@ -34,7 +34,9 @@ def plan_of(**keys):
         ({"algorithm": "choco-sgd", "compressor": "top-k:1"}, Place.PROBLEM, True, False),
         ({"algorithm": "d-psgd", "target": {"distance_sq": 1e-3}}, Place.PROBLEM, True, True),
         ({"l1": 0.1, "rounds": 5}, Place.PROBLEM, False, True),
-        ({"problem": "nonconvex-logistic"}, Place.RANKS, False, True),
+        ({"problem": "nonconvex-logistic"}, Place.PROBLEM, True, True),
+        ({"problem": "consensus", "compressor": "top-k:1"}, Place.RANKS, False, False),
+        ({"problem": "consensus", "compressor": "quantize:8"}, None, False, False),
         ({"schedule": {"warm_up": 3}}, None, False, False),
     ],
 )
@@ -43,14 +45,34 @@ def test_the_plan_follows_the_problem(keys, place, has_complete_runs, moves_step
     assert (plan.place, plan.seconds > 0, "step_size" in plan.keys) == (place, has_complete_runs, moves_step)
 
 
+@pytest.mark.parametrize(
+    "keys, varied",
+    [
+        ({}, ("step_size", "mixing_step")),
+        ({"compressor": "quantize:8"}, ("step_size", "mixing_step")),
+        ({"algorithm": "lt-admm-cc", "compressor": "quantize:4"}, ("step_size", "dual_step")),
+        ({"compressor": "top-k:5"}, ("mixing_step", "step_size", "reference_step")),
+        ({"algorithm": "d-psgd"}, ()),
+        ({"algorithm": "d-psgd", "target": {"loss": 0.1}}, ("step_size",)),
+        ({"step_size": 0.1}, ()),
+        ({"step_size": 0.1, "target": {"loss": 0.1}}, ("mixing_step",)),
+    ],
+)
+@pytest.mark.usefixtures("short_search")
+def test_the_keys_that_long_trials_vary_on_a_small_network(keys, varied):
+    pytest.importorskip("torch", reason="PyTorch is not installed")
+    network = {"name": "torch", "model": "mlp", "params": {"hidden": [4]}}
+    assert plan_of(data="iris", problem=network, **keys).keys == varied
+
+
 def test_trials_on_the_ranks_grow_with_the_run():
-    plans = [plan_of(problem="nonconvex-logistic", compressor="top-k:1", rounds=k) for k in (30, 99, 100, 299, 400)]
+    plans = [plan_of(problem="consensus", compressor="top-k:1", rounds=k) for k in (30, 99, 100, 299, 400)]
     assert [(plan.trials, plan.rounds) for plan in plans] == [(0, 0), (8, 100), (9, 100), (9, 299), (9, 300)]
 
 
 def test_a_short_run_says_why_it_keeps_the_formulas_and_can_be_extended(tmp_path):
     keys = {"graph": "star:4", "algorithm": "lead", "compressor": "top-k:2", "out": str(tmp_path)}
-    keys["problem"] = "nonconvex-logistic"
+    keys["problem"] = "consensus"
     short = decentral.run(keys | {"rounds": 30}).record
     assert short["plan"].startswith("formulas, because trials would take far longer")
     assert short["plan"] in preview(decentral.configure(**keys, rounds=30))

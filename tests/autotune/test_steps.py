@@ -117,8 +117,8 @@ def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
         algorithm={"name": "nids"},
     )
     prepared = decentral.setup(e, optimum=False, formulas=True)
-    path = surrogate.lbfgs_path(prepared.problem, prepared.facts.L, 0.0, 100)
-    found = surrogate.fit(prepared.problem, path, 16, 16).curvatures[:-1]
+    path = surrogate.lbfgs_path(prepared.problem, prepared.start[0], prepared.facts.L, 0.0, 100)
+    found = surrogate.fit(prepared.problem, path, 16, 16, is_convex=True).curvatures[:-1]
     exact = np.linalg.eigvalsh(prepared.problem.hessian(optimum(prepared.problem, prepared.hood, 1e-12)[0]) / 4)
     assert found[-1] == pytest.approx(exact[-1], rel=0.05) and found[0] < 2 * exact[0]
 
