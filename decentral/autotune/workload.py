@@ -28,7 +28,7 @@ import numpy as np
 from decentral import estimators
 from decentral.algorithms import extrapolation
 from decentral.algorithms.abilities import uses_weights
-from decentral.algorithms.amplifiers import NEGLIGIBLE_VARIANCE, mixing_field
+from decentral.algorithms.amplifiers import NEGLIGIBLE_VARIANCE, STEP, mixing_field
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
@@ -58,6 +58,8 @@ RING_EIGENVALUE = 4 / 3
 """λ_max(I − W) of a ring. A matrix with a smaller one mixes more slowly, because the mixing step stays at most 1."""
 UNEVEN = 2.0
 """Samples are drawn by their smoothness if that allows a step size this many times as large."""
+LOOSE_WEIGHT, LOOSE_STEP = 0.7, 0.95
+"""An agent with more weight on its own model, such as a leaf of a star, keeps its noise, and needs this share of the step."""
 COMPILED_BATCH = 4
 """A compiled step on fewer samples waits for its exponential."""
 MOST_COMPILED_STEPS, MOST_LOOPED_STEPS = 1 << 14, 100
@@ -244,7 +246,7 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     if isinstance(found, NoValues):
         found = Candidate({})
     elif facts.stochastic and has_open_batch:
-        found = replace(found, derivation="with exact gradients, for which the batch is large enough")
+        found = _for_minibatches(found, searches)
     tuned = replace(Formulas(method, searched.facts).tuned(), **found.numbers)
     step_size = getattr(tuned, "step_size", 1 / facts.L)
     steps = local_steps_of(tuned)
@@ -254,6 +256,15 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
         rate = DIGITS * math.log(10) / (2 * rounds)
         batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
     return Round(tuned, batch, rounds, plan, searched.origins(found))
+
+
+def _for_minibatches(found: Candidate, searches: Searches) -> Candidate:
+    """Adapt the values of exact gradients. Their step is at its stability limit, so only the neighbors damp the noise."""
+    is_loose = not searches.setup.method.common and searches.setup.weights.self_weights.max() > LOOSE_WEIGHT
+    if not is_loose or STEP not in found.numbers or found.expected is None:
+        return replace(found, derivation="with exact gradients, for which the batch is large enough")
+    numbers = found.numbers | {STEP: LOOSE_STEP * found.numbers[STEP]}
+    return found.slowed(numbers, 1 / LOOSE_STEP, "with exact gradients, shortened for the noise of minibatches")
 
 
 def _samples(searches: Searches, steps: float, step_size: float, rate: float) -> float:

@@ -234,3 +234,13 @@ def test_no_rounds_are_predicted_for_a_given_step_size_that_is_too_small() -> No
         parsed(algorithm=algorithm, target={"grad_norm_sq": 1e-4}, **LOGISTIC), optimum=False, say=messages.append
     )
     assert "lowest error at the end of the trials" in messages[-1]
+
+
+@pytest.mark.usefixtures("short_search")
+@pytest.mark.parametrize(("graph", "share"), [("star:4", 0.95), ("path:4", 1.0)])
+def test_an_open_batch_shortens_the_step_where_agents_keep_their_noise(graph: str, share: float) -> None:
+    """A leaf of this star gives its own model the weight 3/4, and an end of the path 2/3."""
+    keys = {"graph": graph, "data": "breast-cancer", "problem": {"l2": 0.1}, "rounds": "auto"}
+    keys |= {"target": {"grad_norm_sq_worst": 1e-8}, "algorithm": "nids"}
+    exact, sampled = (decentral.setup(keys | {"estimator": name}, optimum=False) for name in ("full", "saga"))
+    assert sampled.method.step_size == pytest.approx(share * exact.method.step_size)
