@@ -18,8 +18,9 @@ import numpy as np
 
 from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.family import is_built_in, own_annotations
+from decentral.algorithms.search_range import SearchRange, parsed_range
 from decentral.compressors import Identity
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, unknown
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import OptimizerRule
 from decentral.random import some_of
@@ -98,7 +99,8 @@ class Algorithm(Protocol):
 
     Fields with these names have a meaning outside the method:
 
-    - ``step_size``, ``mixing_step``, ``dual_step``, ``reference_step``, ``penalty`` and ``relaxation`` are searched if "auto".
+    - ``step_size``, ``mixing_step``, ``dual_step``, ``reference_step``, ``penalty`` and ``relaxation`` are searched if "auto",
+      and so are the fields in `search_ranges`.
     - ``local_steps``, ``probability``, ``fixed_steps``, ``distill_steps`` and ``warm_start`` decide the gradients of a round.
     - ``compressor`` is built from the configuration, and ``compress_down`` applies it to a server's reply too.
     - ``clients`` and ``cohort_rounds`` sample the agents.
@@ -146,6 +148,11 @@ class Algorithm(Protocol):
     """BibTeX keys of the papers that define the method."""
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {}
     """Fields whose values each need their own step sizes, with the ordered candidates for "auto", the default among them."""
+    search_ranges: ClassVar[dict[str, tuple[float, float]]] = {}
+    """Further fields that the search moves if they are "auto", with their ranges, as in ``{"beta": (0, 0.99)}``.
+
+    `tuned` gives the value from which it starts.
+    """
     step_units: ClassVar[tuple[str, ...] | None] = None
     """The arrays of the state that are proportional to ``step_size`` at the optimum, or None to refuse a schedule.
 
@@ -273,7 +280,7 @@ class Algorithm(Protocol):
     def tuned(self, facts: Facts) -> Algorithm:
         """Choose a value for each hyperparameter that is "auto". The step-size search starts from these values.
 
-        By default, only the fields that are searched get one. A method with another number on "auto" must set it here.
+        By default, only the step sizes get one. A method with another number on "auto" must set it here.
 
         Args:
             facts: The constants of the problem and the graph.
@@ -440,15 +447,44 @@ def departure_in(*names: str) -> Any:
 
 
 def with_formulas(method: Any, facts: Facts) -> Any:
-    """Return the result of the method's `tuned`. Raise ConfigError if that has left a number on "auto"."""
+    """Return the result of the method's `tuned`. Raise ConfigError if a number is still "auto", or is out of its range."""
+    ranges = open_ranges(method)
     tuned = method.tuned(facts)
     for field in fields(tuned):
         if is_auto(tuned, field.name) and _is_number(field.type):
             raise ConfigError(
                 f'algorithm.{field.name} is "auto", but no formula of {type(method).__name__} sets it: '
-                f"give it a number, or set it in the method tuned(self, facts). Only {', '.join(SEARCHED)} are searched"
+                "give it a number, or set it in the method tuned(self, facts). A key in search_ranges starts from there"
+            )
+    for name, (low, high) in ranges.items():
+        if not low <= getattr(tuned, name) <= high:
+            raise ConfigError(
+                f"{type(method).__name__}.tuned sets {name} = {getattr(tuned, name):g}: "
+                f"give a value from {low:g} to {high:g}, or widen its entry of search_ranges"
             )
     return tuned
+
+
+def open_ranges(method: Any) -> dict[str, SearchRange]:
+    """Return the `Algorithm.search_ranges` of the fields that are "auto". Raise ConfigError for a wrong entry."""
+    declared = getattr(method, "search_ranges", {})
+    owner = type(method).__name__
+    if not isinstance(declared, Mapping):
+        raise ConfigError(f'{owner}.search_ranges = {declared!r}: give a dictionary, such as {{"beta": (0, 0.99)}}')
+    ranges = {}
+    for name, ends in declared.items():
+        if name in SEARCHED:
+            raise ConfigError(f'{owner}.search_ranges has "{name}", which is always searched: limit it in ceilings')
+        numbers = [field.name for field in fields(method) if field.type in (Number, float, "Number", "float")]
+        if name not in numbers:
+            raise ConfigError(unknown(f"field of the type Number in {owner}.search_ranges", name, numbers))
+        ranges[name] = parsed_range(owner, name, ends)
+    return {name: ends for name, ends in ranges.items() if is_auto(method, name)}
+
+
+def searched_keys(method: Any) -> tuple[str, ...]:
+    """Return the fields on "auto" that the search may move, the step sizes first."""
+    return (*(name for name in SEARCHED if is_auto(method, name)), *open_ranges(method))
 
 
 def _is_number(annotation: Any) -> bool:
@@ -489,8 +525,9 @@ def scaled(factor: float, t: Agents) -> Agents:
 
 
 def open_choices(method: Any) -> dict[str, Any]:
-    """The fields among the `auto_choices` of a method that are "auto", with their defaults."""
-    return {name: getattr(type(method), name) for name in with_defaults(method).auto_choices if is_auto(method, name)}
+    """The fields among the `auto_choices` of a method that are "auto", with their defaults. A search range takes precedence."""
+    names = [name for name in with_defaults(method).auto_choices if name not in open_ranges(method)]
+    return {name: getattr(type(method), name) for name in names if is_auto(method, name)}
 
 
 def begin(method: Any, s: Any, k: int, hood: Neighborhood, oracle: Oracle, who: Array | None = None) -> Any:

@@ -10,7 +10,7 @@ from decentral.errors import ConfigError
 
 METHODS = ("init", "round", "tuned", "check", "check_mixing", "optimizer_rule")
 """The members that runs need, and that no parameter can stand for."""
-NO_NUMBERS = ("name", "cite", "auto_choices")
+NO_NUMBERS = ("name", "cite", "auto_choices", "search_ranges")
 """The members for which a number breaks a run. Other clashes get only a warning, since programs have run with them."""
 
 

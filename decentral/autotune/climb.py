@@ -14,7 +14,7 @@ from dataclasses import replace
 import numpy as np
 
 from decentral.algorithms.amplifiers import STEP
-from decentral.algorithms.base import PLAIN
+from decentral.algorithms.base import PLAIN, SEARCHED
 from decentral.algorithms.facts import Facts
 from decentral.autotune import compass
 from decentral.autotune import constants as c
@@ -119,7 +119,7 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
         if scorer.rounds_spent >= plan.trials * plan.rounds or (only_grows and point[STEP] < 1):
             return FAILED
         try:
-            candidate = _candidate(method, facts, point, names)
+            candidate = _candidate(space, point, names)
         except ConfigError:  # A key is out of its range.
             return FAILED
         found = scorer.score(candidate, names, plan.rounds, SCORED_AGENTS[True], limit)
@@ -137,20 +137,20 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
     point = dict(best.values)
     if only_grows and best.cost.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
         point[STEP] = max(1.0, point[STEP] / 2**0.5)
-    numbers = open_values(method, _candidate(method, facts, point, names))
+    numbers = open_values(method, _candidate(space, point, names))
     if point == best.values:
         return Candidate(numbers)
     return Candidate(numbers, derivation=WITH_MARGIN)
 
 
-def _candidate(method: Method, facts: Facts, point: Values, names: list[str]) -> Method:
+def _candidate(space: Space, point: Values, names: list[str]) -> Method:
     """Return the method with multiples of its formulas for these keys. It mixes no more than it would without compression."""
-    formulas = Formulas(method, facts)
+    formulas, method = space.formulas, space.method
     usual = formulas.tuned(point[STEP])
     values = {}
     for name in set(names) - {STEP}:
-        values[name] = point[name] * getattr(usual, name)
-        if hasattr(method, "compressor"):
-            uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(point[STEP])
+        values[name] = space.moved(name, getattr(usual, name), point[name])
+        if name in SEARCHED and hasattr(method, "compressor"):
+            uncompressed = replace(formulas, method=replace(method, compressor=PLAIN)).tuned(point[STEP])
             values[name] = min(values[name], getattr(uncompressed, name))
     return formulas.capped(replace(usual, **values))

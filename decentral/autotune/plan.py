@@ -12,7 +12,7 @@ from enum import Enum
 
 from decentral.algorithms.abilities import exchanges_mean, is_isolated
 from decentral.algorithms.amplifiers import STEP, fragile_key, is_strong, mixing_field
-from decentral.algorithms.base import is_auto, local_steps_of
+from decentral.algorithms.base import is_auto, local_steps_of, open_ranges
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
 from decentral.algorithms.run_length import UNLIMITED
@@ -174,7 +174,7 @@ def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], k
     if why_held:
         return Plan(why_held)
     if is_sgd and not strong:
-        plan = replace(plan, keys=(STEP,))
+        plan = replace(plan, keys=(STEP, *open_ranges(method)))
     if has_floor(method, facts):
         return replace(plan, rounds=setup.rounds or UNLIMITED)
     return plan
@@ -217,7 +217,7 @@ def _without_surrogate(setup: Setup, facts: Facts) -> Plan:
     samples = rounds * tuned_steps(method, facts) * facts.batch
     if facts.stochastic and samples < TELLING_PASSES * facts.samples:
         return Plan(f"{why}, and trials would end before they have seen the samples")
-    return Plan(why, place, (STEP,), trials=REFINING_TRIALS, rounds=rounds)
+    return Plan(why, place, (STEP, *open_ranges(method)), trials=REFINING_TRIALS, rounds=rounds)
 
 
 def _without_smoothness(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
@@ -235,10 +235,11 @@ def _without_smoothness(setup: Setup, facts: Facts, target: Mapping[str, float])
     if isinstance(setup.problem, Consensus):
         why = "consensus has no loss"
         names = [name for name in names if strong and name != STEP]
-    keys = tuple(name for name in names if name in open_keys(method, facts.d))
+    own = open_ranges(method)
+    keys = tuple(name for name in (*names, *own) if name in open_keys(method, facts.d))
     if not keys:
         return Plan(why)
-    if len(keys) == 1 and not strong and not target:
+    if len(keys) == 1 and not (strong or target or own):
         return Plan("a single step size gets long trials only if the run has a target")
     gradients_per_round = tuned_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
     rounds = min(REFINING_ROUNDS, max(REFINING_GRADIENTS // gradients_per_round, c.RATE_ROUNDS))

@@ -18,6 +18,7 @@ from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.surrogate import Quadratics
 from decentral.estimators import Full
+from decentral.estimators.compiled_steps import has_kernel
 from decentral.experiment.samples import steps_per_round
 from decentral.loop import Setup
 from decentral.problems.quadratic import Quadratic
@@ -64,8 +65,7 @@ def on_problem(setup: Setup, facts: Facts) -> Prices:
     work = steps * gradient
     if facts.stochastic:
         drawn = facts.agents * estimator.cost(facts.samples, math.ceil(steps))
-        has_compiled_steps = getattr(setup.problem, "linear_samples", None) is not None
-        calls = 1 if has_compiled_steps else steps
+        calls = 1 if has_kernel(setup.problem, estimator) else steps
         work = calls * CALL + drawn * entries * DRAWN_ENTRY
     return Prices(_messages(method, facts, facts.d) + work, gradient)
 

@@ -13,7 +13,7 @@ from itertools import pairwise
 from typing import Any
 
 from decentral.algorithms.amplifiers import DUAL, MIXING, NEGLIGIBLE_VARIANCE, REFERENCE, STEP, fragile_key
-from decentral.algorithms.base import compressor_of, is_auto
+from decentral.algorithms.base import compressor_of, is_auto, open_ranges
 from decentral.algorithms.facts import Facts
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method
@@ -43,7 +43,7 @@ def safer(method: Method, facts: Facts | None, values: Mapping[str, Any], n: int
         start = {key: value for key, value in start.items() if is_auto(method, key)}
         steps = [start, *_steps_to_formulas(method, facts, start)]
     last = steps[-1]
-    keys = [STEP] if STEP in start else list(start)
+    keys = [STEP] if STEP in start else [key for key in start if key not in open_ranges(method)]
     steps += [last | {key: last[key] / 10**power for key in keys} for power in range(1, TENFOLD_STEPS + 1)]
     distinct = [step for before, step in pairwise(steps) if step != before]
     return distinct[n - 1] if n <= len(distinct) else None

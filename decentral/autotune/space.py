@@ -1,7 +1,8 @@
 """The coordinates in which a search moves the step sizes of a method.
 
 A *point* has one factor for each key on "auto". The factor of "step_size" is the *scale*: it divides the smoothness L in
-the method's formulas, so all step sizes change in their proportions. The other factors then multiply single keys.
+the method's formulas, so all step sizes change in their proportions. The other factors then multiply single keys,
+or move them within their `SearchRange`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from functools import cached_property
 import numpy as np
 
 from decentral.algorithms.amplifiers import NEGLIGIBLE_VARIANCE, REFERENCE, STEP
-from decentral.algorithms.base import SEARCHED, compressor_of, is_auto
+from decentral.algorithms.base import compressor_of, is_auto, open_ranges, searched_keys
 from decentral.autotune.compass import Values
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.method import Method
@@ -47,7 +48,7 @@ def open_keys(method: Method, d: int) -> tuple[str, ...]:
     unused = method.unused_keys()
     if hasattr(method, "compressor") and not is_compressed(method, d):
         unused = [*unused, REFERENCE]
-    return tuple(name for name in SEARCHED if is_auto(method, name) and name not in unused)
+    return tuple(name for name in searched_keys(method) if name not in unused)
 
 
 def max_reference_step(method: Method, d: int) -> float:
@@ -70,13 +71,13 @@ class Space:
     """The points of a search, and the methods that they stand for.
 
     Attributes:
-        varied: The keys that may move. The others on "auto" follow the formulas.
+        varied: The keys that may move, or None for all. The others on "auto" follow the formulas.
         max_reference_step: The largest `reference_step` that is tried.
         unit: The multiple of the formulas' step size at scale 1.
     """
 
     formulas: Formulas
-    varied: tuple[str, ...] = SEARCHED
+    varied: tuple[str, ...] | None = None
     max_reference_step: float = math.inf
     unit: float = UNIT
 
@@ -86,7 +87,8 @@ class Space:
 
     @cached_property
     def keys(self) -> tuple[str, ...]:
-        return tuple(name for name in open_keys(self.method, self.formulas.facts.d) if name in self.varied)
+        keys = open_keys(self.method, self.formulas.facts.d)
+        return tuple(name for name in keys if self.varied is None or name in self.varied)
 
     @cached_property
     def fields(self) -> list[str]:
@@ -134,7 +136,7 @@ class Space:
         """Yield a point, and then ever safer ones."""
         yield point
         method = self.method_at(point)
-        values = {name: getattr(method, name) for name in SEARCHED if is_auto(self.method, name)}
+        values = {name: getattr(method, name) for name in searched_keys(self.method)}
         for n in range(1, STEPS_BACK + 1):
             smaller = safer(self.method, self.formulas.facts, values, n)
             if smaller is None:
@@ -152,13 +154,26 @@ class Space:
             scale = values[STEP] / self.method_at(self.origin).step_size
         return self._point_at(scale, values)
 
+    def moved(self, name: str, start: float, factor: float) -> float:
+        """Return the value to which a factor moves one of the `fields`."""
+        if search_range := open_ranges(self.method).get(name):
+            return search_range.moved(start, factor)
+        return start * factor
+
     def _point_at(self, scale: float, values: Values) -> Values:
         usual = self.formulas.tuned(self.unit * scale)
-        return {STEP: scale} | {name: values[name] / getattr(usual, name) for name in self.fields}
+        ranges = open_ranges(self.method)
+        point = {STEP: scale}
+        for name in self.fields:
+            if name in ranges:
+                point[name] = ranges[name].factor(getattr(usual, name), values[name])
+            else:
+                point[name] = values[name] / getattr(usual, name)
+        return point
 
     def _uncapped(self, point: Values) -> Method:
         method = self.formulas.tuned(self.unit * point[STEP])
-        return replace(method, **{name: getattr(method, name) * point[name] for name in self.fields})
+        return replace(method, **{name: self.moved(name, getattr(method, name), point[name]) for name in self.fields})
 
     def _dual_step_excess(self, method: Method) -> float:
         if is_auto(self.method, "relaxation"):
