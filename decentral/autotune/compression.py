@@ -2,7 +2,8 @@
 
 The candidate with the smallest product of two numbers wins: the seconds of its round, from `round_times`, and the rounds
 that its own step-size search has needed. Compression saves no rounds, so a candidate whose round is too slow to win with
-the rounds of whole vectors gets no search.
+the rounds of whole vectors gets no search. With rounds = "auto", a round is timed with the steps and the batch that the run
+would get.
 
 If no search counts rounds, as for a neural network, only 8 bits and no compression are compared, and their rounds are
 taken to be equal.
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from decentral import compressors
 from decentral.algorithms.facts import Facts
@@ -62,18 +63,35 @@ class Prediction:
         return f"{text} x {self.rounds:6.3g} rounds = {bound}{self.cost * 1e3:.4g} ms per tenfold error reduction"
 
 
+class _Work(NamedTuple):
+    """The local steps and the table of the estimator that rounds = "auto" chooses. Otherwise both are empty."""
+
+    steps: dict[str, int]
+    estimator: dict[str, Any]
+
+
 def best_compressor(searches: Searches, network: Auto | Hardware) -> tuple[dict[str, Any], list[str]]:
     """Return the table of the best candidate, and a report on all. COLLECTIVE."""
     facts = searches.facts
     if math.isnan(facts.L):  # The formulas need some value, on which the time of a round does not depend.
         facts = facts.with_smoothness(1.0)
-    tables, methods, report = candidates(method_of(searches.setup), facts)
+    tables, report = candidates(method_of(searches.setup), facts)
     if len(tables) == 1:
         return tables[0], [*report, "identity <- chosen, because all other candidates were skipped"]
-    with searches.ranks.aborting(ProblemError):
-        seconds = round_times.seconds_per_round(searches.setup, methods, network)
 
-    plain = Prediction(tables[0], seconds[0], _rounds(searches, tables[0]))
+    def seconds_of(work: _Work, timed: list[dict[str, Any]]) -> list[float]:
+        ready = searches.with_values(work.steps)
+        if work.estimator:
+            ready = workload.with_estimator(ready, work.estimator)
+        method = method_of(ready.setup)
+        own_facts = replace(facts, estimator=ready.facts.estimator, batch=ready.facts.batch)
+        methods = [replace(method, compressor=compressors.build(table)).tuned(own_facts) for table in timed]
+        with searches.ranks.aborting(ProblemError):
+            return round_times.seconds_per_round(ready.setup, methods, network)
+
+    plain_work, plain_rounds = _search(searches, tables[0])
+    seconds = seconds_of(plain_work, tables)
+    plain = Prediction(tables[0], seconds[0], plain_rounds)
     predictions = [plain]
     if plain.rounds is None or plain.rounds == math.inf:
         report.append("no trial counts the rounds; 8-bit quantization is assumed to need as many as no compression")
@@ -83,32 +101,31 @@ def best_compressor(searches: Searches, network: Auto | Hardware) -> tuple[dict[
             at_best = Prediction(table, one, plain.rounds, stopped=True)
             if at_best.cost > (1 + COST_TIE) * choose(predictions).cost:
                 predictions.append(at_best)
-            else:
-                predictions.append(Prediction(table, one, _rounds(searches, table) or math.inf))
+                continue
+            work, rounds = _search(searches, table)
+            own_seconds = one if work == plain_work else seconds_of(work, [table])[0]
+            predictions.append(Prediction(table, own_seconds, rounds or math.inf))
     best = choose(predictions)
     return best.table, report + [f"{one} <- chosen" if one is best else str(one) for one in predictions]
 
 
-def _rounds(searches: Searches, table: dict[str, Any]) -> float | None:
-    """Return the rounds per digit with this compressor and its best step sizes, or None if they are unknown. COLLECTIVE."""
+def _search(searches: Searches, table: dict[str, Any]) -> tuple[_Work, float | None]:
+    """Return the work of a round with this compressor, and its rounds per digit or None if they are unknown. COLLECTIVE."""
     searches = searches.with_values({"compressor": compressors.build(table)}).with_measured_error()
     if searches.experiment.has_auto_rounds:
-        expected = workload.choose(searches).step_sizes.expected
+        chosen = workload.choose(searches)
+        work, expected = _Work(chosen.steps, chosen.estimator), chosen.step_sizes.expected
     else:
         found = searches.counted()
+        work = _Work({}, {})
         if found is NoValues.DIVERGED:
-            return math.inf
+            return work, math.inf
         expected = None if isinstance(found, NoValues) else found.expected
-    return expected and expected / DIGITS
+    return work, expected and expected / DIGITS
 
 
-def candidates(method: Method, facts: Facts) -> tuple[list[dict[str, Any]], list[Any], list[str]]:
-    """Return the compressors to compare.
-
-    Returns:
-        Their configuration tables, the method tuned for each, and a message for each compressor that was skipped because
-        the method would warn about it.
-    """
+def candidates(method: Method, facts: Facts) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return the tables of the compressors to compare, and a message for each that the method would warn about."""
     tables: list[dict[str, Any]] = []
     methods: list[Method] = []
     excluded = []
@@ -121,7 +138,7 @@ def candidates(method: Method, facts: Facts) -> tuple[list[dict[str, Any]], list
         else:
             tables.append(table)
             methods.append(tuned)
-    return tables, methods, excluded
+    return tables, excluded
 
 
 def describe(table: dict[str, Any]) -> str:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -110,6 +111,8 @@ def _windows(setup: Setup, timed: _TimedOracle, warm: bool) -> list[tuple[float,
 class _TimedOracle(Oracle):
     """Computes real gradients and adds their time to `spent`, but always returns the first, so nothing diverges."""
 
+    allows_compiled_steps = True
+
     def __init__(self, setup: Setup):
         real = setup.oracle
         super().__init__(real.problem, real.estimator, real.agents, real.seed)
@@ -117,15 +120,39 @@ class _TimedOracle(Oracle):
         self.hood, self.spent, self.gradient = setup.hood, 0.0, real(real.init(x), x, 0)
 
     def begin(self, memory: Any, x: Agents, k: int, who: Array | None = None) -> None:
-        self._time(x, lambda: super(_TimedOracle, self).begin(memory, x, k, who))
+        self.timed(x, lambda: super(_TimedOracle, self).begin(memory, x, k, who))
 
     def __call__(self, memory: Any, x: Agents, k: int, t: int = 0) -> Agents:
-        self._time(x, lambda: super(_TimedOracle, self).__call__(memory, x, k, t))
+        self.timed(x, lambda: super(_TimedOracle, self).__call__(memory, x, k, t))
         return self.gradient.copy() if self.who is None else self.gradient[self.who]
 
-    def _time(self, x: Agents, work: Callable[[], Any]) -> None:
+    @cached_property
+    def compiled_steps(self) -> Any:
+        kernel = super().compiled_steps
+        return kernel and _TimedSteps(kernel, self, kernel.fewest_steps)
+
+    def _on_participants(self, memory: Any, work: Callable[[Oracle, Any], Any]) -> Any:
+        return self.timed(self.gradient, lambda: super(_TimedOracle, self)._on_participants(memory, work))
+
+    def timed(self, x: Agents, work: Callable[[], Any]) -> Any:
+        """Return the result of `work`. If it calls this method again, its time counts once."""
         self.hood.take(x[:1, :1])  # waits for a device
-        start = time.perf_counter()
-        work()
+        spent_before, start = self.spent, time.perf_counter()
+        result = work()
         self.hood.take(x[:1, :1])
-        self.spent += time.perf_counter() - start
+        self.spent = spent_before + time.perf_counter() - start
+        return result
+
+
+@dataclass(frozen=True)
+class _TimedSteps:
+    """Times the compiled steps on a copy of the models. These move by the oracle's first gradient."""
+
+    kernel: Any
+    oracle: _TimedOracle
+    fewest_steps: int
+
+    def take(self, memory: Any, x: Agents, *arguments: Any) -> Any:
+        models = x.copy()
+        x -= self.oracle.gradient
+        return self.oracle.timed(models, lambda: self.kernel.take(memory, models, *arguments))

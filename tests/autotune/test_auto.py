@@ -11,12 +11,13 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from decentral import experiment
+from decentral import experiment, kernels
 from decentral.algorithms.base import PLAIN
 from decentral.autotune import compression, round_times
 from decentral.compressors import Auto, build
 from decentral.errors import ConfigError
 from decentral.estimators import Full, Oracle
+from decentral.estimators.compiled_steps import CompiledSteps
 from decentral.experiment import Experiment
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood
@@ -198,3 +199,39 @@ def test_all_ranks_predict_the_same(tmp_path: Path) -> None:
 
     _, report = report_of(tmp_path, {"name": "auto", "bandwidth": 1e4})
     assert len(report) == 4 and MPI.COMM_WORLD.allgather(report) == [report] * MPI.COMM_WORLD.size
+
+
+@pytest.mark.skipif(kernels.c is None, reason=kernels.why)
+@pytest.mark.parametrize("method", [{"name": "lt-admm-cc"}, {"name": "fedavg", "clients": 2}], ids=str)
+def test_the_timed_steps_are_compiled_as_in_the_run(method: dict, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On this clock, a compiled step takes a second, and all else nothing."""
+    clock = SimpleNamespace(seconds=0.0, perf_counter=lambda: clock.seconds)
+    take = CompiledSteps.take
+
+    def ticking(self: Any, memory: Any, x: Any, k: int, steps: range, *arguments: Any) -> Any:
+        clock.seconds += len(steps)
+        return take(self, memory, x, k, steps, *arguments)
+
+    monkeypatch.setattr(CompiledSteps, "take", ticking)
+    monkeypatch.setattr(round_times, "time", clock)
+    monkeypatch.setattr(round_times, "TIMING_SECONDS", 0.0)
+    algorithm = method | {"local_steps": 30, "estimator": "sgd"}
+    prepared = setup(experiment.parse(TABLE | {"graph": "complete:4", "algorithm": algorithm}), formulas=True)
+    assert round_times.gradient_seconds(prepared) == 30
+
+
+def test_a_round_is_timed_with_the_work_that_auto_rounds_choose(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timed = []
+
+    def seconds(made: Setup, methods: list[Any], _: Any) -> list[float]:
+        timed.extend((method.compressor, method.local_steps, made.oracle.estimator.batch) for method in methods)
+        return [1e-3 if getattr(method.compressor, "bits", 0) == 2 else 1.0 for method in methods]
+
+    monkeypatch.setattr(round_times, "seconds_per_round", seconds)
+    algorithm = {"name": "lt-admm-cc", "compressor": "auto", "estimator": "saga"}
+    keys = {"rounds": "auto", "target": {"grad_norm_sq": 1e-8}, "problem": {"l2": 1e-3}, "algorithm": algorithm}
+    prepared = setup(experiment.parse(TABLE | keys), optimum=False)
+    assert prepared.method.compressor.bits == 2 and prepared.method.local_steps != timed[0][1] != 5
+    assert (prepared.method.compressor, prepared.method.local_steps, prepared.oracle.estimator.batch) in timed
