@@ -52,6 +52,8 @@ TELLING_PASSES = 3
 """Until variance reduction has passed over the samples this often, a trial measures its early noise."""
 REFINING_TRIALS, REFINING_ROUNDS, REFINING_GRADIENTS = 9, 300, 1500
 """The budget of `climb`, the rounds of its trials, and their most gradients per agent if a round has many local steps."""
+STRONG_ROUNDS = 200
+"""The rounds under strong compression if the run has a target. Longer trials favor steps that reach it later."""
 SHORT_RUN = 100
 """A run with fewer rounds gets fewer trials on the ranks, because shorter ones would show nothing."""
 
@@ -243,6 +245,8 @@ def _without_smoothness(setup: Setup, facts: Facts, target: Mapping[str, float])
         return Plan("a single step size gets long trials only if the run has a target")
     gradients_per_round = tuned_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
     rounds = min(REFINING_ROUNDS, max(REFINING_GRADIENTS // gradients_per_round, c.RATE_ROUNDS))
+    if strong and target and not isinstance(setup.problem, Consensus):
+        rounds = min(rounds, STRONG_ROUNDS)
     return Plan(why, Place.RANKS, keys, trials=REFINING_TRIALS, rounds=rounds)
 
 
