@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -39,6 +40,8 @@ class Choice:
     Attributes:
         parameters: The method's scalar parameters, and the table of its compressor or estimator if that was chosen.
         origins: The origin of each key of [algorithm] that the method uses. The estimator's are dotted: "estimator.batch".
+        varied: For each step size on "auto", whether trials have varied it.
+        rounds_to_target: The rounds in which the best trial has reached the run's target, or None.
         may_damp_noise: Whether a restart would have a smaller step_size, or other values for a biased compressor.
     """
 
@@ -54,7 +57,19 @@ class Choice:
     search_failed: bool = False
     forecast: str = ""
     compressor_report: list[str] = field(default_factory=list)
+    varied: dict[str, bool] = field(default_factory=dict)
+    rounds_to_target: float | None = None
 
     def set(self, values: dict[str, Any], source: Source, detail: str = "") -> None:
         self.parameters |= values
         self.origins |= dict.fromkeys(values, Origin(source, detail))
+
+    def stored_search(self, target: Mapping[str, float]) -> dict[str, Any]:
+        """Return `Checkpoint.search` for a run with this target."""
+        return {"varied": self.varied, "rounds": self.rounds_to_target, "target": dict(target)}
+
+    def restore_search(self, stored: Mapping[str, Any], target: Mapping[str, float]) -> None:
+        """Take what `stored_search` has returned. The rounds to another target are unknown."""
+        self.varied = dict(stored.get("varied", {}))
+        if stored.get("target") == target:
+            self.rounds_to_target = stored["rounds"]

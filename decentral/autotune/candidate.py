@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any
 
@@ -21,6 +22,7 @@ class Candidate:
         is_rough: Whether no trial has reached the target with these values.
         place: Where their trials ran, or "" for the place of the plan.
         derivation: How the numbers follow from the trials, or "" if a trial has run them.
+        varied: The keys in which the trials have differed.
     """
 
     numbers: dict[str, Any]
@@ -29,11 +31,18 @@ class Candidate:
     is_rough: bool = False
     place: str = ""
     derivation: str = ""
+    varied: tuple[str, ...] = ()
 
     def slowed(self, numbers: dict[str, Any], slowdown: float, derivation: str) -> Candidate:
         """Return other numbers that a formula has derived from these, and that need `slowdown` times the rounds."""
         assert self.expected is not None and self.rounds is not None
-        return Candidate(numbers, slowdown * self.expected, slowdown * self.rounds, True, self.place, derivation)
+        expected, rounds = slowdown * self.expected, slowdown * self.rounds
+        return replace(self, numbers=numbers, expected=expected, rounds=rounds, is_rough=True, derivation=derivation)
+
+
+def varied_keys(keys: Iterable[str], tried: Sequence[Any]) -> tuple[str, ...]:
+    """Return those of the keys in which the methods of the trials differ."""
+    return tuple(name for name in keys if len({getattr(method, name) for method in tried}) > 1)
 
 
 class NoValues(Enum):

@@ -18,7 +18,7 @@ from decentral.algorithms.base import PLAIN, SEARCHED
 from decentral.algorithms.facts import Facts
 from decentral.autotune import compass
 from decentral.autotune import constants as c
-from decentral.autotune.candidate import WITH_MARGIN, Candidate, NoValues, Result
+from decentral.autotune.candidate import WITH_MARGIN, Candidate, NoValues, Result, varied_keys
 from decentral.autotune.compass import Values
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.method import Method, method_of
@@ -114,6 +114,7 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
     space = Space(Formulas(method, facts), unit=1.0)
     # A short trial may show that a step is faster than that of a known L, but not that a shorter one is.
     only_grows = STEP in names and not math.isnan(scorer.L)
+    tried: list[Method] = []
 
     def score(point: Values, limit: Score) -> Score:
         if scorer.rounds_spent >= plan.trials * plan.rounds or (only_grows and point[STEP] < 1):
@@ -122,6 +123,7 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
             candidate = _candidate(space, point, names)
         except ConfigError:  # A key is out of its range.
             return FAILED
+        tried.append(candidate)
         found = scorer.score(candidate, names, plan.rounds, SCORED_AGENTS[True], limit)
         if found.clearly_beats(limit):
             return found
@@ -138,9 +140,8 @@ def search(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> Result:
     if only_grows and best.cost.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
         point[STEP] = max(1.0, point[STEP] / 2**0.5)
     numbers = open_values(method, _candidate(space, point, names))
-    if point == best.values:
-        return Candidate(numbers)
-    return Candidate(numbers, derivation=WITH_MARGIN)
+    derivation = "" if point == best.values else WITH_MARGIN
+    return Candidate(numbers, derivation=derivation, varied=varied_keys(names, tried))
 
 
 def _candidate(space: Space, point: Values, names: list[str]) -> Method:

@@ -16,10 +16,10 @@ from decentral.algorithms.amplifiers import STEP, biased_gossip, fragile_key
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices
 from decentral.algorithms.choice import Choice, Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, modelled_choices, progress, workload
+from decentral.autotune import climb, modelled_choices, progress, space, workload
 from decentral.autotune.candidate import Candidate, NoValues
 from decentral.autotune.formulas import Formulas
-from decentral.autotune.meter import has_error_level
+from decentral.autotune.meter import has_error_level, measures_target
 from decentral.autotune.method import Method, method_of
 from decentral.autotune.restarts import Ladder
 from decentral.autotune.safer import safer
@@ -131,6 +131,7 @@ class Draft(Choice):
         self.parameters |= numbers
         self.expected = checkpoint.expected
         self.is_rough = checkpoint.is_rough
+        self.restore_search(checkpoint.search, self.searches.experiment.target)
         self.plan = checkpoint.plan or "the values of the checkpoint"
 
     def choose_compressor(self) -> None:
@@ -287,6 +288,13 @@ class Draft(Choice):
         if self.expected is not None:
             self.expected /= min(1.0, *factors.values())
 
+    def note_varied_keys(self) -> None:
+        """Enter which of the step sizes on "auto" the trials have varied."""
+        varied = set(self.first.varied)
+        if self.searches.has_tried_smoothness:
+            varied.add(STEP)
+        self.varied = {name: name in varied for name in space.open_keys(self.method, self.facts.d)}
+
     def mark_derived(self) -> None:
         """A value has the source "search" only if a trial has run it together with all other values of the run."""
         if not self.first.derivation:
@@ -357,6 +365,8 @@ class Draft(Choice):
             self.parameters[name] = value
         self.expected = candidate.expected
         self.is_rough = candidate.is_rough
+        if measures_target(self.searches.experiment.target):
+            self.rounds_to_target = candidate.rounds
 
     def _report(self, seconds: float) -> None:
         """Log the result of the search. Enter the rounds of its best trial, if that has reached the target."""

@@ -51,6 +51,11 @@ def has_error_level(target: Mapping[str, float]) -> bool:
     return any(name in target for name in ERRORS)
 
 
+def measures_target(target: Mapping[str, float]) -> bool:
+    """Whether a trial ends where the run does. Without a target, that means after `DIGITS`."""
+    return not target or (has_error_level(target) and all(name in VANISHING for name in target))
+
+
 def needs_optimum(target: Mapping[str, float]) -> bool:
     return not levels_of(target).keys() <= {"grad_norm_sq", "consensus"}
 

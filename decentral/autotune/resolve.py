@@ -86,6 +86,7 @@ def _choose(
             failed = failed or [dict(draft.parameters)]
             draft.restart(ladder.step, origin)
         draft.apply_factors()
+        draft.note_varied_keys()
     if restart:
         draft.warnings.append(ladder.description(next(iter(failed), {}), draft.parameters))
     draft.mark_derived()

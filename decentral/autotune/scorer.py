@@ -80,6 +80,7 @@ class Trials:
     Attributes:
         estimator: The source of the gradients, or None on the surrogate, which is its own oracle.
         compressor: If given, it replaces that of the method.
+        tried: The methods that have run.
     """
 
     meter: Meter
@@ -88,6 +89,7 @@ class Trials:
     prices: Prices
     budget: Budget
     compressor: Compressor | None = None
+    tried: list[Method] = field(default_factory=list)
 
     @property
     def affordable_rounds(self) -> float:
@@ -95,6 +97,7 @@ class Trials:
 
     def run(self, method: Method, seed: int) -> Iterator[Reading]:
         """Yield the readings of a run, and pay for them. One that is not finite is the last."""
+        self.tried.append(method)
         k = 0
         for reading in self._readings(method, seed):
             self.budget.spend((reading.k - k) * self.prices.round + (1 + reading.passes) * self.prices.gradient)

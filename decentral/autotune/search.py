@@ -16,7 +16,7 @@ from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.autotune import moves, prices, surrogate
-from decentral.autotune.candidate import Candidate, NoValues, Result
+from decentral.autotune.candidate import Candidate, NoValues, Result, varied_keys
 from decentral.autotune.constants import DIGITS
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.horizons import Winner, best_point
@@ -92,7 +92,10 @@ def _on_problem(testbed: Testbed, method: Method, plan: Plan, earlier: Candidate
     winner = best_point(space, trials, starts, plan.rounds, least_horizon, is_convex=setup.problem.convex)
     if winner is None:
         return NoValues.DIVERGED
-    return _candidate(subject, plan, space, winner, meter, Place.PROBLEM)
+    found = _candidate(subject, plan, space, winner, trials, Place.PROBLEM)
+    if earlier is None:
+        return found
+    return replace(found, varied=(*earlier.varied, *found.varied))
 
 
 def _spread_weight(plan: Plan) -> float:
@@ -161,13 +164,15 @@ def _with_exact_gradients(subject: Subject, method: Method, plan: Plan, testbed:
     winner = best_point(space, trials, moves.starts(space), plan.rounds, overtime=overtime)
     if winner is None:
         return NoValues.DIVERGED
-    return _candidate(subject, plan, space, winner, meter, Place.SURROGATE)
+    return _candidate(subject, plan, space, winner, trials, Place.SURROGATE)
 
 
-def _candidate(subject: Subject, plan: Plan, space: Space, winner: Winner, meter: Meter, place: Place) -> Candidate:
+def _candidate(subject: Subject, plan: Plan, space: Space, winner: Winner, trials: Trials, place: Place) -> Candidate:
     numbers = open_values(subject.method, space.method_at(winner.point))
+    varied = varied_keys(space.keys, trials.tried)
     if plan.holds_step:
-        return Candidate(numbers, place=place.value)
+        return Candidate(numbers, place=place.value, varied=varied)
+    meter = trials.meter
     rounds = winner.rounds * meter.digits / winner.digits(meter)
     if plan.rounds and not winner.cost.is_finished:
         rounds = plan.rounds
@@ -178,6 +183,7 @@ def _candidate(subject: Subject, plan: Plan, space: Space, winner: Winner, meter
         is_rough=not winner.cost.is_finished,
         place=place.value,
         derivation=winner.derivation,
+        varied=varied,
     )
 
 
@@ -213,4 +219,5 @@ def _for_sparsifier(found: Candidate, subject: Subject, method: Method) -> Candi
     tuned = Formulas(method, subject.facts).tuned()
     reference_rounds = DIGITS * math.log(10) / (2 * tuned.reference_step)
     slowdown = max(1 / SPARSE_STEP, reference_rounds / found.expected)
+    found = replace(found, varied=tuple(name for name in found.varied if name == STEP))
     return found.slowed(open_values(subject.method, tuned), slowdown, "shortened for the sparsifier")

@@ -90,6 +90,7 @@ class Round(NamedTuple):
     rounds: float
     plan: str
     origins: dict[str, Origin]
+    varied: tuple[str, ...] = ()
 
 
 class StepLimits(NamedTuple):
@@ -136,7 +137,7 @@ def choose(searches: Searches) -> Workload:
     steps, table, numbers, rounds = searches.ranks.share(lambda: (steps, table, numbers, chosen.rounds))
     step_sizes = Candidate({}, is_rough=True)
     if numbers:
-        step_sizes = Candidate(numbers, rounds, is_rough=True)
+        step_sizes = Candidate(numbers, rounds, is_rough=True, varied=chosen.varied)
     return Workload(steps, table, step_sizes, chosen.plan, origins, chosen.origins)
 
 
@@ -255,7 +256,7 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     if has_open_batch:
         rate = DIGITS * math.log(10) / (2 * rounds)
         batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
-    return Round(tuned, batch, rounds, plan, searched.origins(found))
+    return Round(tuned, batch, rounds, plan, searched.origins(found), found.varied)
 
 
 def _for_minibatches(found: Candidate, searches: Searches) -> Candidate:

@@ -275,7 +275,7 @@ class RunFolder(Sink):
                 round=k, kinds=kinds, arrays=arrays, parts=parts, hosts=hosts, evaluations=evaluations,
                 sizes=sizes, degrees=hood.graph.degree, ranks=files, vectors=hood.vectors,
                 parameters=setup.parameters, expected=setup.expected, origin=origin(e), version=version(),
-                plan=setup.plan, is_rough=setup.is_rough,
+                plan=setup.plan, is_rough=setup.is_rough, search=setup.choice.stored_search(e.target),
                 data=data_name(setup), begun_by=ledger.record.begun_by, first=setup.first,
                 lost=ledger.start.lost if ledger.start else [], attempts=ledger.attempts[:-1],
                 first_reader=setup.data is not None and setup.data.first_reader,

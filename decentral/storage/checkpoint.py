@@ -111,6 +111,7 @@ class Checkpoint(Struct, eq=False):
         first: The round from which the remaining agents continued.
         expected: The value of `Outcome.expected`.
         plan, is_rough: The values of `Setup.plan` and `Setup.is_rough`.
+        search: What run.json says of the step-size search: its "varied" keys, and the "rounds" that it expects for a "target".
         restart: How often the run has restarted.
         parts: The names of the files that the other ranks have written.
         hosts: If the ranks share no folder, the host of each part. Rank 0 then has a part too, and `path` is only an
@@ -176,6 +177,7 @@ class Checkpoint(Struct, eq=False):
     gradient_bound: Array | None = None
     coordinates: Mapping[str, Array] = field(default_factory=dict)
     overtime: dict[str, Any] = field(default_factory=dict)
+    search: dict[str, Any] = field(default_factory=dict)
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -341,7 +343,7 @@ FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
     "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times", "plan", "is_rough",
-    "misses", "approach", "overtime",
+    "misses", "approach", "overtime", "search",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

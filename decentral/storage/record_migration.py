@@ -38,7 +38,8 @@ def upgrade(content: dict[str, Any], folder: Path | str = "the run") -> RunRecor
     """
     stored = RunRecord.of(content, f"{folder} cannot be read as a run folder: in run.json, ")
     changed = RunRecord()
-    for step in (_old_advice, _cause_in_advice, _old_label, _facts_in_warnings, _refusal, _cohort_rounds, _agent_ids):
+    steps = (_old_advice, _cause_in_advice, _old_label, _facts_in_warnings, _refusal, _cohort_rounds, _agent_ids)
+    for step in (*steps, _expected_rounds):
         with suppress(ConfigError):  # Damage is reported to the reader that needs the field.
             step(stored, changed)
     stored.corrections = {name: getattr(changed, name) for name in changed.content}
@@ -90,6 +91,14 @@ def _cohort_rounds(stored: RunRecord, changed: RunRecord) -> None:
     if stored.down_bytes and "cohort_rounds" not in stored.cost.content:
         changed.cost = stored.cost.copy()
         changed.cost.cohort_rounds = stored.parameters.get("cohort_rounds", 1)
+
+
+def _expected_rounds(stored: RunRecord, changed: RunRecord) -> None:
+    """Releases up to 0.19.0 stored the rounds for ten digits as "expected_rounds", whatever the target was."""
+    if "ten_digit_rounds" not in stored.content and stored.expected_rounds is not None:
+        changed.ten_digit_rounds = stored.expected_rounds
+        if stored.target:
+            changed.expected_rounds = None
 
 
 def _agent_ids(stored: RunRecord, changed: RunRecord) -> None:

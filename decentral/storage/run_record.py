@@ -269,7 +269,9 @@ class RunRecord(JsonObject):
     open_freedoms: Sequence[str] | None = None  # which of them the search could choose
     exact: bool | None = None  # whether it converges to the optimum; None if that is unknown
     floor_reason: str | None = None  # why it does not
-    expected_rounds: float | None = None  # the prediction of the step-size search
+    expected_rounds: float | None = None  # those that the step-size search predicts for the target
+    ten_digit_rounds: float | None = optional(None)  # the same for an error reduction by a factor of 1e10
+    varied: dict[str, bool] = optional({})  # for each step size on "auto", whether trials varied it
     search_failed: bool = False
     plan: str = optional("")  # how the step sizes were chosen, and why
     choice: str = optional("")  # the work of a round and the rows with rounds = "auto", in words

@@ -116,7 +116,7 @@ class Group:
     @property
     def expected(self) -> float | None:
         """The median of the predicted rounds for the error to fall by a factor of 1e10, or None without a prediction."""
-        known = [value for run in self.runs if (value := run.run_record.expected_rounds) is not None]
+        known = [value for run in self.runs if (value := run.run_record.ten_digit_rounds) is not None]
         return float(np.median(known)) if known else None
 
     def quartiles(self, metric: str, signed: bool = False) -> FloatArray:

@@ -18,6 +18,7 @@ from decentral.roles import Role
 
 STEP = re.compile(r"algorithm\.(step_size|\w+_step|relaxation)")
 CHOSEN_BY = "step sizes"
+VARIED, NOT_VARIED = "varied by trials", "not varied"
 TUNED = "tuned"
 ABSENT = "-"
 COLUMNS = {
@@ -55,7 +56,7 @@ IN_MARKS = ("algorithm.form", "published")
 
 @dataclass(frozen=True)
 class Differences:
-    """A table of text. It has no lines if the labels show all that differs.
+    """A table of text. It has no lines if the labels show all that differs, and no step size was "auto".
 
     Attributes:
         headings: The name of each setting.
@@ -69,15 +70,16 @@ class Differences:
 def differences(together: Sequence[Group], for_paper: bool = False) -> Differences:
     """Return the table of the settings in which these rows differ, and of who chose their step sizes.
 
-    For a paper, all ways of choosing a step size automatically count as one.
+    For a paper, all ways of choosing a step size automatically count as one, and the keys that trials varied are left out.
     """
     chooser = chosen_in_plain_words if for_paper else chosen_by
     values = differing_values(together, chooser)
-    if not values:
+    started = [group for group in together if _started(group)]
+    searches = {} if for_paper or len(started) < 2 else _what_trials_varied(started)
+    if not values and not searches:
         return Differences((), {})
-    started = list(next(iter(values.values())))
     values[CHOSEN_BY] = {group: range_in_words(map(chooser, _started(group))) for group in started}
-    columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values}
+    columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values} | searches
     if other_keys := [key for key in values if key not in COLUMNS]:
         columns["other"] = {group: _other_settings(values, other_keys, group) for group in started}
     lines = {}
@@ -93,6 +95,18 @@ def differences(together: Sequence[Group], for_paper: bool = False) -> Differenc
         else:
             lines |= {group.located: cells[group] for group in own}
     return Differences(tuple(columns), lines)
+
+
+def _what_trials_varied(together: Sequence[Group]) -> dict[str, dict[Group, str]]:
+    """Return the columns with the step sizes on "auto" that trials have varied in all runs of a row, and with the others."""
+    columns: dict[str, dict[Group, str]] = {VARIED: {}, NOT_VARIED: {}}
+    for group in together:
+        records = [run.run_record.varied for run in _started(group)]
+        keys = dict.fromkeys(key for record in records for key in record)
+        varied = [key for key in keys if all(record.get(key, True) for record in records)]
+        columns[VARIED][group] = ", ".join(varied) or ABSENT
+        columns[NOT_VARIED][group] = ", ".join(key for key in keys if key not in varied) or ABSENT
+    return {heading: cells for heading, cells in columns.items() if set(cells.values()) - {ABSENT}}
 
 
 def chosen_by(run: Run) -> str:

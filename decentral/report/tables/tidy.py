@@ -40,7 +40,7 @@ def by_run(comparison: Comparison) -> dict[str, list[Any]]:
     - One for each configuration key that varies, such as graph.agents.
     - status, why, reached: how the run ended, why it missed the target or the budget, and whether it got there.
     - The columns of the comparison: the costs, the best value of the main metric, and at a budget the metrics. On a network, its name.
-    - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
+    - expected_rounds: the predicted rounds to the run's target, or without one for the error to fall by a factor of 1e10.
     - restarts: how often the run began again with other values.
     - chosen.FIELD: the value that the run used for a field that "auto", `published` or a restart has set, such as
       chosen.step_size, chosen.edge_update or chosen.estimator.batch. It includes any factor. A method that has a

@@ -125,6 +125,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         cost.extrapolate_every = setup.extrapolate_every
         freedoms.append("extrapolation")
         keys.append("anderson")
+    is_predictable = floor is None and not setup.is_rough
     plan = recipe.entries(e, setup.resolved)
     return RunRecord(
         format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=e.digest, files=e.files,
@@ -145,8 +146,9 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
         every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
         schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(e, setup),
-        expected_rounds=setup.expected if floor is None and not setup.is_rough else None,
-        plan=setup.plan, search_failed=setup.search_failed,
+        expected_rounds=setup.choice.rounds_to_target if is_predictable else None,
+        ten_digit_rounds=setup.expected if is_predictable else None,
+        plan=setup.plan, varied=setup.choice.varied, search_failed=setup.search_failed,
         transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings, advised=_advised(setup.warnings),
     )  # fmt: skip
 
