@@ -78,7 +78,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         setup=paragraph(comparison),
         scope=scope(runs),
         notes=below_table,
-        differences=comparison.differences,
+        settings_tables=comparison.settings,
         summary=_summary(runs, names),
         facts=_facts(runs),
         heading=heading,

@@ -5,7 +5,9 @@ import pytest
 import decentral
 from decentral.report.reading.groups import groups
 from decentral.report.reading.runs import Run
-from decentral.report.tables.differences import differences
+from decentral.report.tables.compare import print_differences, standard_console
+from decentral.report.tables.comparison import compared
+from decentral.report.tables.differences import automatic_step_sizes
 from decentral.storage.record_migration import upgrade
 
 pytestmark = pytest.mark.usefixtures("short_search")
@@ -44,16 +46,17 @@ def test_older_releases_stored_the_rounds_for_ten_digits(target, expected):
     assert (record.expected_rounds, record.ten_digit_rounds) == (expected, 80)
 
 
-def test_a_comparison_says_which_step_sizes_were_varied():
+def test_a_comparison_says_which_step_sizes_were_varied(capsys):
     """With `sgd`, trials vary only the step size, and with a schedule nothing."""
     keys = {"graph": "ring:4", "data": {"name": "synthetic", "features": 3}, "rounds": 40, "algorithm": "lead"}
     cases = {"exact": {}, "noisy": {"estimator": "sgd"}, "scheduled": {"schedule": {"warm_up": 3}}}
     runs = [Run.read(decentral.run(keys | case, try_remedies=False).folder) for case in cases.values()]
-    table = differences(groups(runs))
-    columns = [table.headings.index(heading) for heading in ("varied by trials", "not varied")]
-    assert {tuple(line[column] for column in columns) for line in table.lines.values()} == {
+    table = automatic_step_sizes(groups(runs))
+    assert table.headings == ("step sizes varied by trials", "not varied")
+    assert set(table.lines.values()) == {
         ("step_size, mixing_step", "-"),
         ("step_size", "mixing_step"),
         ("-", "step_size, mixing_step"),
     }
-    assert "varied by trials" not in differences(groups(runs), for_paper=True).headings
+    print_differences(compared(runs, at="rounds=40"), standard_console())
+    assert "varied by trials" in capsys.readouterr().out

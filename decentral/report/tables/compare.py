@@ -87,11 +87,10 @@ def standard_console() -> Console:
 
 
 def print_differences(comparison: Comparison, console: Console) -> None:
-    """Print the table of the settings in which the rows differ, if there are any."""
-    table = comparison.differences
-    if table.lines:
-        lines = [(name, *cells) for name, cells in table.lines.items()]
-        _print_texts(console, "settings that differ", ("method", *table.headings), lines)
+    """Print the tables of the settings in which the rows differ, and of the step sizes that trials have varied."""
+    for title, settings in comparison.settings.items():
+        lines = [(name, *cells) for name, cells in settings.lines.items()]
+        _print_texts(console, title, ("method", *settings.headings), lines)
 
 
 def _print_texts(console: Console, title: str, headings: Sequence[str], lines: Sequence[Sequence[str]]) -> None:

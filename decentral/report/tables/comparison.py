@@ -14,7 +14,7 @@ from decentral.report.reading.runs import Run, Source, as_runs, cost_named, maxi
 from decentral.report.reading.targets import chosen, shared_target, target_text, why_not, with_accuracy, with_curve
 from decentral.report.tables import at_budget, coordinates
 from decentral.report.tables.columns import Column, Priority, columns_to
-from decentral.report.tables.differences import Differences, differences
+from decentral.report.tables.differences import Differences, automatic_step_sizes, differences
 from decentral.report.tables.notes import notes_on
 from decentral.report.tables.rows import Row, table
 from decentral.report.tables.verdict import summary
@@ -68,6 +68,12 @@ class Comparison:
     def differences(self) -> Differences:
         """The settings in which the rows differ."""
         return differences([row.group for row in self.rows])
+
+    @property
+    def settings(self) -> dict[str, Differences]:
+        """The `differences` under their title, and without one which step sizes the trials have varied, if they have lines."""
+        tables = {"settings that differ": self.differences, "": automatic_step_sizes([row.group for row in self.rows])}
+        return {title: table for title, table in tables.items() if table.lines}
 
     def verdict(self, first: str = "") -> str:
         """Return who wins. For a target, the sentences begin with the cost `first`."""

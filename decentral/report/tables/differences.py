@@ -18,7 +18,6 @@ from decentral.roles import Role
 
 STEP = re.compile(r"algorithm\.(step_size|\w+_step|relaxation)")
 CHOSEN_BY = "step sizes"
-VARIED, NOT_VARIED = "varied by trials", "not varied"
 TUNED = "tuned"
 ABSENT = "-"
 COLUMNS = {
@@ -56,7 +55,7 @@ IN_MARKS = ("algorithm.form", "published")
 
 @dataclass(frozen=True)
 class Differences:
-    """A table of text. It has no lines if the labels show all that differs, and no step size was "auto".
+    """A table of text. It has no lines if the labels show all that differs.
 
     Attributes:
         headings: The name of each setting.
@@ -70,18 +69,36 @@ class Differences:
 def differences(together: Sequence[Group], for_paper: bool = False) -> Differences:
     """Return the table of the settings in which these rows differ, and of who chose their step sizes.
 
-    For a paper, all ways of choosing a step size automatically count as one, and the keys that trials varied are left out.
+    For a paper, all ways of choosing a step size automatically count as one.
     """
     chooser = chosen_in_plain_words if for_paper else chosen_by
     values = differing_values(together, chooser)
-    started = [group for group in together if _started(group)]
-    searches = {} if for_paper or len(started) < 2 else _what_trials_varied(started)
-    if not values and not searches:
+    if not values:
         return Differences((), {})
+    started = list(next(iter(values.values())))
     values[CHOSEN_BY] = {group: range_in_words(map(chooser, _started(group))) for group in started}
-    columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values} | searches
+    columns = {heading: values[key] for key, heading in COLUMNS.items() if key in values}
     if other_keys := [key for key in values if key not in COLUMNS]:
         columns["other"] = {group: _other_settings(values, other_keys, group) for group in started}
+    return _table(columns, started)
+
+
+def automatic_step_sizes(together: Sequence[Group]) -> Differences:
+    """Return the table of the step sizes on "auto" that trials have varied in all runs of a row, and of the others."""
+    searched = [group for group in together if any(run.run_record.varied for run in _started(group))]
+    if not searched or len(together) < 2:
+        return Differences((), {})
+    by_trials, by_formulas = {}, {}
+    for group in searched:
+        records = [run.run_record.varied for run in _started(group)]
+        keys = dict.fromkeys(key for record in records for key in record)
+        varied = [key for key in keys if all(record.get(key, True) for record in records)]
+        by_trials[group] = ", ".join(varied) or ABSENT
+        by_formulas[group] = ", ".join(key for key in keys if key not in varied) or ABSENT
+    return _table({"step sizes varied by trials": by_trials, "not varied": by_formulas}, searched)
+
+
+def _table(columns: Mapping[str, Mapping[Group, str]], started: Sequence[Group]) -> Differences:
     lines = {}
     cells = {group: tuple(column[group] for column in columns.values()) for group in started}
     titles = method_titles(started)
@@ -95,18 +112,6 @@ def differences(together: Sequence[Group], for_paper: bool = False) -> Differenc
         else:
             lines |= {group.located: cells[group] for group in own}
     return Differences(tuple(columns), lines)
-
-
-def _what_trials_varied(together: Sequence[Group]) -> dict[str, dict[Group, str]]:
-    """Return the columns with the step sizes on "auto" that trials have varied in all runs of a row, and with the others."""
-    columns: dict[str, dict[Group, str]] = {VARIED: {}, NOT_VARIED: {}}
-    for group in together:
-        records = [run.run_record.varied for run in _started(group)]
-        keys = dict.fromkeys(key for record in records for key in record)
-        varied = [key for key in keys if all(record.get(key, True) for record in records)]
-        columns[VARIED][group] = ", ".join(varied) or ABSENT
-        columns[NOT_VARIED][group] = ", ".join(key for key in keys if key not in varied) or ABSENT
-    return {heading: cells for heading, cells in columns.items() if set(cells.values()) - {ABSENT}}
 
 
 def chosen_by(run: Run) -> str:
