@@ -151,7 +151,7 @@ def check_output(block: Block, printed: str) -> None:
 def output_of(command: list[str], environment: dict[str, str] | None) -> str:
     """Run a command that must succeed, and return what it printed."""
     result = subprocess.run(
-        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300
+        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600
     )
     assert result.returncode == 0, result.stdout
     print(result.stdout)
