@@ -59,4 +59,4 @@ def test_a_comparison_says_which_step_sizes_were_varied(capsys):
         ("-", "step_size, mixing_step"),
     }
     print_differences(compared(runs, at="rounds=40"), standard_console())
-    assert "varied by trials" in capsys.readouterr().out
+    assert "not varied" in capsys.readouterr().out
