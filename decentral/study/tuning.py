@@ -43,7 +43,7 @@ from decentral.study.trials import (
     ran,
     trials_folder,
 )
-from decentral.study.workers import refuse_inherited_cuda, take_turn, worker
+from decentral.study.workers import holding_signals, refuse_inherited_cuda, take_turn, worker
 
 log = logs.Logger(__name__)
 
@@ -183,8 +183,11 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
     processes = min(workers, trials * len(tunings))
     if processes > 1:
         refuse_inherited_cuda([experiment], "Pass workers=1, or tune in a new process")
-    helpers = [worker(_work, tunings, trials, True, None, place=(w, workers)) for w in range(1, processes)]
+    helpers = []
     try:
+        for w in range(1, processes):
+            with holding_signals():
+                helpers.append(worker(_work, tunings, trials, True, None, place=(w, workers)))
         with take_turn(0, workers):
             if not join:
                 for tuning, n in failed_before:  # as in a study, because the cause may be gone
@@ -198,7 +201,8 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
                 runs = [e for tuning in tunings for e in tuning.validation_runs()]
                 if experiment.device == "cpu":  # else this process has used CUDA, which then fails in a fork
                     for w in range(1, min(workers, len(runs))):
-                        helpers.append(worker(_validate, tunings[::-1][w - 1 :], runs, None))
+                        with holding_signals():
+                            helpers.append(worker(_validate, tunings[::-1][w - 1 :], runs, None))
                 if printer:
                     printer.stop()
                     with logs.listening(listener):

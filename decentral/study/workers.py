@@ -35,7 +35,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner.driver import run_as_requested
 from decentral.runner.resuming.checkpoint_choice import Request
 from decentral.runner.resuming.replacement import folder_in_use, record_failure, set_aside_if_outdated
-from decentral.runner.resuming.resume import OUTDATED, done
+from decentral.runner.resuming.resume import OUTDATED, done, lack_of_rows
 from decentral.runner.running.signals import raise_for
 from decentral.storage.folder import busy, now
 from decentral.storage.records import DONE, read_run_record
@@ -49,6 +49,7 @@ LEFT = -1
 """Replaces the index of a worker's current run when the worker exits in an orderly way."""
 QUICK = 60.0
 """A run shorter than this many seconds loses its checkpoint to save space, unless it missed its target and may be extended."""
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 def work_off(
@@ -80,52 +81,72 @@ def work_off(
     current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
     stopped: list[int] = []
     left = dict(enumerate(runs))
+    processes: dict[int, Any] = {}
 
-    def start(w: int) -> Any:
+    def start_all() -> None:
+        for w in range(workers):
+            start(w)
+
+    def start(w: int) -> None:
         first = len(runs) * (part[0] * workers + w) // (part[1] * workers)
         order = [*range(first, len(runs)), *range(first)]
         # A worker that dies while it starts fails an open run. Otherwise it would be replaced without end.
         current_run[w] = next((i for i in order if i in left), LEFT)
-        return worker(_work, order, runs, current_run, w, begun, place=(w, workers))
+        with holding_signals():
+            if not stopped:
+                processes[w] = worker(_work, order, runs, current_run, w, begun, place=(w, workers))
 
     def stop(number: int, frame: Any) -> None:
         stopped.append(number)
-        for process in processes:
+        for process in processes.values():
             if process.is_alive():
                 process.terminate()  # an interrupted run writes a checkpoint
 
-    processes = [start(w) for w in range(workers)]
-    handlers = {}
-    with suppress(ValueError):  # only the main thread can handle signals
-        handlers = {number: signal.signal(number, stop) for number in (signal.SIGINT, signal.SIGTERM)}
     before_pass = len(runs) + 1
     ended: Counter[str] = Counter()
-    try:
+    with _handling_signals(stop):
+        start_all()
         while True:
-            for w, process in enumerate(processes):
+            for w, process in processes.items():
                 if process.exitcode is not None and current_run[w] != LEFT and not stopped:
                     if not over(runs[current_run[w]], begun):
                         record_failure(runs[current_run[w]], _death(process.exitcode))
                     if over(runs[current_run[w]], begun):  # else a new worker would die of the same run
-                        processes[w] = start(w)
-            alive = [process.sentinel for process in processes if process.is_alive()]
+                        start(w)
+            alive = [process.sentinel for process in processes.values() if process.is_alive()]
             looked_at = time.monotonic()
-            for i, e in list(left.items()):
-                if status := over(e, begun):
-                    ended[status] += 1
-                    del left[i]
+            ended += _remove_ended(left, begun)
             told(ended, len(runs))
             if not alive and (stopped or not any(busy(e.folder) for e in left.values())):
                 if stopped or not left or len(left) >= before_pass:
                     return stopped[0] if stopped else 0, ended
                 before_pass = len(left)  # another process started these runs and was stopped
-                processes = [start(w) for w in range(workers)]
+                start_all()
                 continue
             # A worker that exits ends the pause.
             wait(alive, max(LOOK, (time.monotonic() - looked_at) / LOOK_SHARE) if alive else LOOK)
+
+
+def _remove_ended(left: dict[int, Experiment], begun: str) -> Counter[str]:
+    """Remove the runs that are `over`, and count them by status."""
+    ended: Counter[str] = Counter()
+    for i, e in list(left.items()):
+        if status := over(e, begun):
+            ended[status] += 1
+            del left[i]
+    return ended
+
+
+@contextmanager
+def _handling_signals(handler: Callable[[int, Any], None]) -> Iterator[None]:
+    previous = {}
+    with suppress(ValueError):  # only the main thread can handle signals
+        previous = {number: signal.signal(number, handler) for number in STOP_SIGNALS}
+    try:
+        yield
     finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
+        for number, restored in previous.items():
+            signal.signal(number, restored)
 
 
 def refuse_inherited_cuda(runs: Sequence[Experiment], advice: str) -> None:
@@ -144,7 +165,7 @@ def _has_inherited_cuda(run: Experiment) -> bool:
 
 def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
     """Set aside the stored runs that must be repeated."""
-    stored = [e for e in runs if done(e) or _is_of_other_version(e.folder)]
+    stored = [e for e in runs if done(e) or _may_not_continue(e)]
     if not stored:
         return
     reasons = Counter(filter(None, in_child(partial(set_aside_if_outdated, resume=resume), stored)))
@@ -156,13 +177,19 @@ def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
 def in_child[T](function: Callable[[Experiment], T], runs: Sequence[Experiment]) -> list[T]:
     """Apply a function silently in another process. This one forks the workers, which a user's code may not survive."""
     context = multiprocessing.get_context("fork")
-    with logs.listening(mute=True), host.allowing_children(), ProcessPoolExecutor(1, context) as child:
-        return list(child.map(function, runs))
+    with logs.listening(mute=True), host.allowing_children():
+        child = ProcessPoolExecutor(1, context, initializer=_accept_signals)
+        try:
+            with holding_signals():
+                results = child.map(function, runs)
+            return list(results)
+        finally:
+            child.shutdown(cancel_futures=True)
 
 
-def _is_of_other_version(folder: Path) -> bool:
-    record = read_run_record(folder)
-    return bool(record and record.other_version)
+def _may_not_continue(e: Experiment) -> bool:
+    record = read_run_record(e.folder)
+    return bool(record and (record.other_version or lack_of_rows(e, record)))
 
 
 def _death(status: int) -> str:
@@ -224,8 +251,32 @@ def take_turn(number: int, count: int) -> Iterator[None]:
         devices.worker = before
 
 
+@contextmanager
+def holding_signals() -> Iterator[None]:
+    """Deliver SIGINT and SIGTERM only after this context, in which a process is forked.
+
+    Python ignores an exception in a hook of `fork`, and so would lose Ctrl-C. The child gets its signals once it has called
+    `_accept_signals`.
+    """
+    held = []
+    with _handling_signals(lambda number, frame: held.append(number)):
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)  # The child inherits it.
+        try:
+            yield
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    for number in held:
+        signal.raise_signal(number)
+
+
+def _accept_signals() -> None:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+
+
 def worker(work: Callable[..., None], *arguments: Any, place: tuple[int, int] = (0, 1)) -> Any:
-    """Fork a single-threaded process that calls `work`, and return it.
+    """Fork a single-threaded process that calls `work`, and return it. Call this and keep the result in `holding_signals`.
 
     `place` has the arguments of `take_turn`. CUDA does not work in the fork of a process that has used it.
     """
@@ -239,14 +290,13 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
     os.setpgrp()  # Ctrl-C is for the parent, which tells the workers
     with suppress(AttributeError):  # not Linux
         ctypes.CDLL(None).prctl(1, signal.SIGTERM)  # PR_SET_PDEATHSIG: stop if the parent is killed
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
     gc.freeze()  # A collection of the parent's objects would copy all their pages.
     os.environ["DECENTRAL_THREADS"] = "1"
     _use_one_thread()
     for name in (*SIZE, *RANK):  # a run of a worker is a run in one process, whatever started the worker
         os.environ.pop(name, None)
     try:
+        _accept_signals()
         work(*arguments)
     except KeyboardInterrupt:
         os._exit(130)

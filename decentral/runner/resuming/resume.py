@@ -55,7 +55,7 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
         stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
     doubt = ""
     if stored and not request.resume:
-        doubt = doubt_about(e, stored) or _doubt_about_sites(stored, ranks) or _lack_of_rows(e, stored)
+        doubt = doubt_about(e, stored) or _doubt_about_sites(stored, ranks)
     outdated = doubt or _why_outdated(e, stored, ranks)
 
     def decide() -> dict[str, Any]:
@@ -133,10 +133,11 @@ def doubt_about(e: Experiment, record: RunRecord) -> str:
         return f"the stored run was computed by {other}"
     if record.status in DONE and (name := inputs.unverifiable_code(e)):
         return f"what {name} reads may have changed since the stored run"
-    return ""
+    return lack_of_rows(e, record)
 
 
-def _lack_of_rows(e: Experiment, record: RunRecord) -> str:
+def lack_of_rows(e: Experiment, record: RunRecord) -> str:
+    """Return that the stored run has left out rows that `e` asks for, or ""."""
     if e.record.adaptive or not 0 < e.record.every < (record.every or 0):
         return ""
     return f"the stored trace has fewer rows than record.every = {e.record.every} gives"
