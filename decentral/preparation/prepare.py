@@ -344,7 +344,7 @@ def complete(
         setup = setup.amended(extrapolate_every=extrapolation.block(e, setup, loaded.sizes, restart))
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
-        resolved = rows.spaced(resolved, e, setup, loaded.facts, checkpoint)
+        resolved = rows.spaced(resolved, e, setup, loaded.facts, checkpoint, is_fit=saves_time)
         setup = _with_length(setup, resolved, e, first)
         warnings = list(setup.warnings)
         if e.epochs:

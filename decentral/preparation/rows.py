@@ -8,7 +8,7 @@ from dataclasses import replace
 from decentral import logs
 from decentral._version import __version__
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.run_length import ResolvedRun
+from decentral.algorithms.run_length import EARLY_ROUNDS, ResolvedRun
 from decentral.autotune import prices
 from decentral.experiment import Experiment
 from decentral.experiment.spacing import SHARE, spacing_by_work
@@ -21,16 +21,16 @@ log = logs.Logger(__name__)
 CHEAP_SECONDS = 0.2
 """A run keeps all its rows if together they cost at most this, in the counted seconds of `prices`."""
 FEW_ROWS = 32
-"""It also keeps so many rows whatever they cost. A longer run has at least half as many."""
+"""Whatever they cost, so many first rounds of a run with a number of rounds have a row each."""
 
 
 def spaced(
-    resolved: ResolvedRun, e: Experiment, setup: Setup, facts: Facts, checkpoint: Checkpoint | None
+    resolved: ResolvedRun, e: Experiment, setup: Setup, facts: Facts, checkpoint: Checkpoint | None, is_fit: bool
 ) -> ResolvedRun:
-    """Return the run with its rows, given a set-up without "auto"."""
+    """Return the run with its rows, given a set-up without "auto". Nobody reads the rows of an estimator's fit."""
     if resolved.thins_out:
         every = spacing_by_work(setup.method, setup.oracle.estimator, facts, resolved.dtype, setup.weights)
-        return replace(resolved, every=every)
+        return replace(resolved, every=every, whole_until=0 if is_fit else EARLY_ROUNDS)
     if not e.record.adaptive or e.record.best or e.kind.has_module or setup.data is None:
         return resolved
     if checkpoint is not None and checkpoint.first_version != __version__:
@@ -48,10 +48,9 @@ def spaced(
         every *= 2
     if every == resolved.every:
         return resolved
-    if e.target:  # It may end the run long before its last round.
-        return replace(resolved, every=every, thins_out=True, whole_until=int(most_rows))
-    log.info(f"metrics every {every} rounds, to save time: record.every sets another interval")
-    return replace(resolved, every=every)
+    if not e.target:  # A target may end the run before its rows thin out.
+        log.info(f"fewer metrics after round {int(most_rows)}, to save time: record.every = 1 records all rounds")
+    return replace(resolved, every=every, thins_out=True, whole_until=int(most_rows))
 
 
 def _has_exact_checks(e: Experiment, setup: Setup, facts: Facts) -> bool:

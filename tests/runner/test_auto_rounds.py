@@ -156,15 +156,16 @@ def test_many_agents_are_evaluated_only_to_confirm_the_target(tmp_path, monkeypa
     points, at, gradients = [], Objective.at, Objective.gradients
     monkeypatch.setattr(Objective, "at", lambda self, x: points.append(len(x)) or at(self, x))
     monkeypatch.setattr(Objective, "gradients", lambda self, x: points.append(len(x)) or gradients(self, x))
-    checks, sift = [], TargetChecks.sift
-    monkeypatch.setattr(TargetChecks, "sift", lambda self, *more: checks.append(self) or sift(self, *more))
+    checked, meets = [], TargetChecks._meets_target
+    monkeypatch.setattr(TargetChecks, "_meets_target", lambda self, k, x: checked.append(k) or meets(self, k, x))
     outcome = decentral.run(job(tmp_path, graph="torus:8x8", data=(X, Y), l2=0.001))
     rows = len(outcome.trace["round"])
-    assert outcome.status == "target" and 8 < rows < outcome.rounds / 8
+    false_alarms = len(set(checked) - set(outcome.trace["round"]))
+    assert outcome.status == "target" and 0 < rows - 17 < outcome.rounds / 8  # The first rounds all have a row.
     assert 63 <= sum(count for count in points if count > 1) < 2 * 64
     # A row evaluates the mean model, a suspect, and a direction of the bound. A false alarm evaluates the last two.
-    assert points.count(1) <= 3 * rows + 2 * checks[-1].approach.false_alarms
-    assert checks[-1].approach.false_alarms < rows
+    assert points.count(1) <= 3 * rows + 2 * false_alarms
+    assert false_alarms < rows
 
 
 def test_comparisons_have_curves_and_state_a_coarse_resolution(tmp_path):

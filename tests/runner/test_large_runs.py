@@ -36,7 +36,8 @@ def run(size=4000, resume=False, watch=None, **keys):
 
 def test_a_small_run_keeps_every_row_and_a_ten_times_longer_one_does_not():
     assert len(run(len(X), rounds=300).trace["round"]) == 301
-    assert len(run(len(X), rounds=3000).trace["round"]) < 1000
+    recorded = run(len(X), rounds=3000).trace["round"]
+    assert recorded[:301].tolist() == list(range(301)) and (recorded > 1500).sum() < 20
 
 
 def test_a_short_run_keeps_every_row_however_far_its_limit_is():
@@ -52,6 +53,16 @@ def test_only_a_default_interval_grows_and_the_models_stay():
     with pytest.warns(match="fewer rows than record.every = 1"):
         whole = run(record={"every": 1})
     assert len(whole.trace["round"]) == 201 and np.array_equal(whole.x, thinned.x)
+
+
+@pytest.mark.usefixtures("costly_rows")
+def test_without_a_target_the_first_rounds_have_rows_and_all_rows_are_evaluated_together(monkeypatch):
+    monkeypatch.setattr(attempt, "FLUSH", np.inf)
+    batches, sift = [], TargetChecks.sift
+    monkeypatch.setattr(TargetChecks, "sift", lambda self, rounds, x: batches.append(rounds) or sift(self, rounds, x))
+    recorded = run().trace["round"].tolist()
+    assert recorded[:33] == list(range(33)) and len(recorded) < 101
+    assert [k for batch in batches for k in batch] == recorded and len(batches) < 5
 
 
 @pytest.mark.usefixtures("costly_rows")

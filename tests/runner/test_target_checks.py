@@ -13,7 +13,6 @@ from decentral.loop import rounds
 from decentral.metrics.objective import Objective
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
-from decentral.runner.judging import target_checks
 from decentral.runner.judging.gradient_bound import GradientBound
 from decentral.runner.running import attempt
 from tests.support.watching import run_or_stop
@@ -49,6 +48,11 @@ def error(metric, models):
     return np.square(L2 * models - expit(-models @ signed.T) @ signed / len(Y)).sum(axis=1).max()
 
 
+def assert_few_rows_after_the_first(outcome):
+    recorded = outcome.trace["round"]
+    assert recorded[:17].tolist() == list(range(min(17, outcome.rounds + 1))) and len(recorded[17:]) < 30
+
+
 def first_round(experiment):
     ((metric, level),) = experiment.target.items()
     for k, state in rounds(decentral.setup(experiment, optimum=False), 5000):
@@ -73,26 +77,37 @@ def test_a_run_ends_in_the_first_round_at_a_target_on_the_gradient(tmp_path, mon
     ((metric, level),) = target.items()
     assert outcome.rounds == first_round(experiment) == outcome.record["last_miss"] + 1
     assert error(metric, outcome.x) == pytest.approx(outcome.row[metric], rel=1e-6) and outcome.row[metric] <= level
-    assert len(passes) < 30 and len(outcome.trace["round"]) < 30
+    assert_few_rows_after_the_first(outcome)
+    assert len(passes) < outcome.rounds / 3
 
 
 @pytest.mark.parametrize("target", [{"gap_worst": 1e-7}, {WORST: 1e-6, "distance_sq": 1e-4}])
-def test_other_targets_are_found_within_three_percent(tmp_path, target):
+def test_other_targets_are_found_in_their_first_round_too(tmp_path, target):
     outcome = decentral.run(job(tmp_path, target=target))
     dense = decentral.run(job(tmp_path, target=target, every=1))
-    assert dense.rounds <= outcome.rounds <= 1.03 * dense.rounds
-    assert len(outcome.trace["round"]) < 30
+    assert outcome.rounds == dense.rounds == outcome.record["last_miss"] + 1
+    assert_few_rows_after_the_first(outcome)
 
 
-def test_a_useless_bound_costs_few_passes(tmp_path, monkeypatch):
-    checked, meets = [], target_checks.TargetChecks._meets_target
-    monkeypatch.setattr(GradientBound, "learn", lambda *arguments: None)
-    monkeypatch.setattr(target_checks, "FALSE_ALARMS", 2)
-    monkeypatch.setattr(
-        target_checks.TargetChecks, "_meets_target", lambda self, k, x: checked.append(k) or meets(self, k, x)
-    )
-    outcome = decentral.run(job(tmp_path, "lead"))
-    assert outcome.status == "target" and len(checked) < (outcome.rounds - checked[0]) / 3
+@pytest.mark.parametrize("metric", [WORST, "gap", "distance_sq"])
+def test_a_run_ends_in_a_dip_long_before_its_rate_suggests(tmp_path, metric):
+    keys = {
+        "algorithm": {"name": "extra", "step_size": 0.5, "estimator": {"name": "saga", "batch": 8}},
+        "max_rounds": 150,
+    }
+    keys |= {"graph": "ring:6", "data": (X, Y, OWNERS), "l2": 0.1, "rounds": "auto", "published": True}
+    whole = decentral.configure(**keys, out=str(tmp_path), target={metric: 1e-30}, every=1, metrics=[metric])
+    errors = decentral.run(whole, try_remedies=False).trace[metric]
+    is_dip = (errors == np.minimum.accumulate(errors))[:-1] & (errors[1:] > errors[:-1])
+    for k in np.flatnonzero(is_dip)[[0, -3, -1]]:
+        thinned = decentral.configure(**keys, out=str(tmp_path), target={metric: 1.0001 * float(errors[k])})
+        assert decentral.run(thinned).rounds == k
+
+
+def test_a_loose_target_is_not_left_to_the_bound(tmp_path, monkeypatch):
+    monkeypatch.setattr(GradientBound, "values", lambda self, projections: np.full(projections.shape[:-1], np.inf))
+    experiment = job(tmp_path, "lead", {WORST: 1e-3})
+    assert decentral.run(experiment).rounds == first_round(experiment) > 16
 
 
 def test_the_bound_forgets_an_outdated_curvature():
@@ -116,7 +131,6 @@ class StopAt(Silent):
 
 @pytest.mark.parametrize("target", [{WORST: 1e-8}, {"gap_worst": 1e-7}])
 def test_a_run_that_is_resumed_among_its_checks_ends_alike(tmp_path, monkeypatch, target):
-    monkeypatch.setattr(target_checks, "FALSE_ALARMS", 1)  # The stored bound then decides which rounds are evaluated.
     whole = decentral.run(job(tmp_path / "whole", target=target))
     monkeypatch.setattr(attempt, "HEARTBEAT", 0.0)
     experiment = job(tmp_path / "parts", target=target)
@@ -141,6 +155,8 @@ def test_ranks_end_in_the_same_round_and_check_cheaply(tmp_path, target):
     alone = decentral.run(job(tmp_path / "alone", target=target), ranks=Ranks())
     outcome = decentral.run(job(ranks.all_gather(str(tmp_path))[0], target=target))
     assert outcome.rounds == alone.rounds
+    start = decentral.run(job(outcome.folder.parent / "start", target=target, max_rounds=16), try_remedies=False)
     if ranks.rank == 0:
         assert np.array_equal(outcome.x, alone.x)
-        assert outcome.record["overhead_bytes"]["metrics"] <= outcome.record["transport_bytes"]
+        of_first_rows = start.record["overhead_bytes"]["metrics"]
+        assert outcome.record["overhead_bytes"]["metrics"] - of_first_rows <= outcome.record["transport_bytes"]

@@ -3,7 +3,7 @@
 It applies rules at three times. They are chosen once, for the kind of run:
 
     at each row of the trace       `stopping` for the target, and `health` for a failure
-    between the rows               `target_checks`, with rounds = "auto"
+    between the rows               `target_checks`, if the rows thin out
     after the last round           `final_checks`, which may still fail the attempt
     once the ending is certain     `hindsight` and `findings`, which name the cause of a poor result
 
@@ -244,8 +244,7 @@ class Judge:
                 ending = task_faults.with_true_cause(ending, self.setup)
         if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
             return ending
-        has_met_target = ending.reason is Reason.TARGET_REACHED or ledger.overtime or ending.cause is Cause.NO_OPTIMUM
-        if has_met_target and ledger.row_rounds.thins_out:
+        if self.experiment.target and ledger.row_rounds.thins_out:
             ledger.record.last_miss = self.checks.approach.last_miss
         entry = ledger.attempts[-1]
         if ending.reason in STALLS and self.course.errors:

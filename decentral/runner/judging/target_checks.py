@@ -1,15 +1,13 @@
 """Find the first round at the target, although the rows thin out, as with rounds = "auto".
 
-A *check* is a snapshot between two rows. It enters the trace only if it meets the target. After each row, the checks begin
-halfway to the round in which the target is expected, and are of one of two kinds:
+A *check* is a snapshot between two rows. It enters the trace only if it meets the target. A noisy error may dip below the
+target in any round, so every round is a check, of one of two kinds:
 
-    screened    For a target on the gradient norm, every round is a check. `GradientBound` rules out nearly all of them,
-                and only the others cost a pass over the data.
-    plain       For any other target, a check is evaluated as a row, and the next one is again halfway.
+    screened    For a target on the gradient norm, the optimality gap or the loss, `GradientBound` rules out nearly all
+                checks, and only the others cost a pass over the data.
+    plain       For any other target, and for a `LOOSE` one with rounds = "auto", a check is evaluated as a row.
 
-With a number of rounds, no round is skipped, because a noisy error may dip below the target in any of them. A target on the
-optimality gap or the loss is then screened too.
-The fit of an estimator may end a few rounds late. Its checks are plain, and go all the way to the expected round.
+The fit of an estimator may end a few rounds late. It makes one plain check, in the round in which the target is expected.
 
 No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
 """
@@ -34,14 +32,10 @@ from decentral.storage.records import Row
 
 LOSSES = ("loss", *GAPS)
 """The targets that a `GapBound` screens. It needs F*."""
-FIRST_CHECK = 2
-"""This round gives the first estimate of the rate, which a run needs if it ends before its second row."""
-LEAST_SPACING = 0.02
-"""Plain checks are at least this share of the rounds apart."""
-FALSE_ALARMS = 24
-"""After so many screened checks have cost a pass in vain, each further one is followed by `LEAST_SPACING`."""
 SLACK = 0.2
-"""The `slack` of the bound with a number of rounds. A noisy run that misses a dip below its target may have no other."""
+"""The `slack` of the bound. A noisy run that misses a dip below its target may have no other."""
+LOOSE = 1e3
+"""A target is loose if the error was never this multiple of its level. The bound may then err by a factor of ten."""
 
 
 @dataclass
@@ -53,11 +47,20 @@ class Approach:
         last_miss: The last round that is known to miss the target.
     """
 
-    next_check: int = FIRST_CHECK
+    next_check: int = 1
     last_miss: int = 0
     largest_factor: float = 1.0
     least_factor: float = math.inf
-    false_alarms: int = 0
+
+    @classmethod
+    def of(cls, stored: dict[str, Any]) -> Approach:
+        """Read the entry of a checkpoint. Those of release 0.19.0 and before also count false alarms."""
+        return cls(**{name: value for name, value in stored.items() if name != "false_alarms"})
+
+    def pass_round(self, k: int) -> None:
+        """Note that round k misses the target."""
+        self.last_miss = max(self.last_miss, k)
+        self.next_check = max(self.next_check, k + 1)
 
     def rounds_left(self, k: int) -> float:
         """Return the rounds to the target at the mean rate of the first k. Runs slow down, so this is seldom too many."""
@@ -69,7 +72,7 @@ class Approach:
 
 
 class TargetChecks:
-    """The checks of one attempt on one rank. Unless the rows thin out, there are none.
+    """The checks of one attempt on one rank. There are none unless the run has a target, and its rows thin out.
 
     Attributes:
         worst: For the rounds that the last `sift` has evaluated, the largest value of the target's metric that it found
@@ -84,34 +87,31 @@ class TargetChecks:
         self.hood = self.objective.hood
         self.worst: dict[int, float] = {}
         self.may_end_late = may_end_late
-        self.is_auto = course.experiment.has_auto_rounds
+        self._has_checks = row_rounds.thins_out and bool(self.target)
         self.approach = Approach()
         if may_end_late:
             self.approach.next_check = row_rounds.after(0)
-        elif not self.is_auto:
-            self.approach.next_check = 1
         stored_bound = None
         if start is not None and start.approach:
-            self.approach = Approach(**start.approach)
+            self.approach = Approach.of(start.approach)
             stored_bound = start.gradient_bound
 
         self._bound: GradientBound | None = None
-        if row_rounds.thins_out and self._can_screen() and not may_end_late:
+        if self._has_checks and self._can_screen() and not may_end_late:
             setup = course.setup
             kind = GapBound if self._metric in LOSSES else GradientBound
-            slack = 0.0 if self.is_auto else SLACK
-            self._bound = kind(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound, slack)
+            self._bound = kind(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound, SLACK)
 
     def _can_screen(self) -> bool:
         if len(self.target) != 1 or self._metric not in SCREENED:
             return False
-        if self._metric in LOSSES and (self.is_auto or self.objective.f_star is None):
+        if self._metric in LOSSES and self.objective.f_star is None:
             return False
         return self._metric in WORST.values() or self.course.metrics.shared.travel is Travel.SUM
 
     def stored(self) -> dict[str, Any]:
         """Return the fields of a checkpoint."""
-        if not self.row_rounds.thins_out:
+        if not self._has_checks:
             return {}
         fields: dict[str, Any] = {"approach": asdict(self.approach)}
         if self._bound is not None:
@@ -119,43 +119,37 @@ class TargetChecks:
         return fields
 
     def is_due(self, k: int) -> bool:
-        return self.row_rounds.thins_out and k >= self.approach.next_check
+        return self._has_checks and k >= self.approach.next_check
 
     def may_wait(self, k: int) -> bool:
-        """Whether the run may go on before the snapshot of round k is examined. Otherwise that sets the next check."""
-        return self._is_screened(k) and k not in self.row_rounds
+        """Whether the run may go on before the snapshot of round k is examined."""
+        return not self._has_checks or (self._is_screened(k) and k not in self.row_rounds)
 
     def _is_screened(self, k: int) -> bool:
-        """Before the second row, the models are too far from the optimum for the bound."""
-        return self._bound is not None and k >= max(self.row_rounds.after(0), self.row_rounds.whole_until)
+        """In the first rounds, and at a loose target, the models are too far from the optimum for the bound."""
+        if self.course.experiment.has_auto_rounds and self.approach.largest_factor < LOOSE:
+            return False
+        return self._bound is not None and k >= self.row_rounds.whole_until
 
     def end(self) -> None:
         """Make no further check, because the first round at the target is known."""
         self.approach.next_check = UNLIMITED
 
     def note_miss(self, row: Row) -> None:
-        """Take a row or a plain check that has missed the target, and set the next check."""
+        """Take a row or a plain check that has missed the target."""
         k = int(row["round"])
-        approach = self.approach
-        is_planned = k in self.row_rounds or self.is_due(k)
-        if not self.row_rounds.thins_out or not is_planned:
+        if not self._has_checks or not (k in self.row_rounds or self.is_due(k)):
             return
+        approach = self.approach
+        approach.pass_round(k)
         of_mean = {worst: row[mean] for mean, worst in WORST.items() if mean in row}
         factor = 1 + self.course.miss(of_mean | row, self.target)
-        approach.last_miss = max(approach.last_miss, k)
         if math.isfinite(factor):
             approach.largest_factor = max(approach.largest_factor, factor)
             approach.least_factor = min(approach.least_factor, factor)
-        if k == 0:
-            return
-        wait = approach.rounds_left(k) / 2
-        if not self.is_auto:
-            wait = 0
-        elif self.may_end_late:
-            wait = 2 * wait + LATE_SPACING * k + 1
-        elif not self._is_screened(k):
-            wait = max(wait, LEAST_SPACING * k)
-        approach.next_check = k + max(1, int(min(wait, self.row_rounds.after(k) - k + 1)))
+        if self.may_end_late and k > 0:
+            wait = approach.rounds_left(k) + LATE_SPACING * k + 1
+            approach.next_check = k + max(1, int(min(wait, self.row_rounds.after(k) - k + 1)))
 
     def sift(self, rounds: list[int], x: Array) -> set[int]:
         """Return the rounds of the snapshots x (K, n, d) that need no row on account of the target. COLLECTIVE.
@@ -163,7 +157,6 @@ class TargetChecks:
         These are the screened checks, except the first that meets the target.
         """
         self.worst = {}
-        approach = self.approach
         screened = [index for index, k in enumerate(rounds) if self._is_screened(k)]
         needless = {rounds[index] for index in screened}
         bounds = None
@@ -173,17 +166,12 @@ class TargetChecks:
                 continue
             if bounds is None:
                 bounds = self._bounds(x)
-            is_row = k in self.row_rounds  # Rows are always evaluated, so that a wrong bound is noticed.
-            if is_row or bounds[index] <= self._level:
+            # Rows are always evaluated, so that a wrong bound is noticed.
+            if k in self.row_rounds or bounds[index] <= self._level:
                 if self._meets_target(k, x[index]):
                     return needless - {k}
                 bounds = None
-                if not is_row:
-                    approach.false_alarms += 1
-                if self.is_auto and approach.false_alarms > FALSE_ALARMS:
-                    approach.next_check = k + int(LEAST_SPACING * k)
-            approach.last_miss = k
-            approach.next_check = max(approach.next_check, k + 1)
+            self.approach.pass_round(k)
         return needless
 
     @property

@@ -315,7 +315,8 @@ class Attempt:
         if not snapshots.pending:
             return False
         next_row = self.ledger.row_rounds.after(self.k)
-        if self.ledger.row_rounds.thins_out and self.k >= self.ledger.row_rounds.whole_until:
+        is_past_batches = self.experiment.has_auto_rounds or self.k >= self.ledger.row_rounds.whole_until
+        if self.ledger.row_rounds.thins_out and is_past_batches:
             if not self.judge.checks.may_wait(self.k):
                 return True
             next_row = self.k + 1
