@@ -107,8 +107,10 @@ def test_each_view_at_a_budget_equals_pandas(methods, at, metric):
     winners = []
     if spread[0.5].notna().all() and medians.notna().any():
         winners = [(SIGNS[metric] * medians).idxmin()]
-    assert [method for method, cell in zip(medians.index, cells, strict=True) if cell.is_best] == winners
-    assert comparison.verdict()[:1] == "".join(winners)
+    bold = [method for method, cell in zip(medians.index, cells, strict=True) if cell.is_best]
+    may_skip_the_budget = at != "end" and any(every > 1 for runs in methods for _, every, *_ in runs)
+    assert bold == winners or (may_skip_the_budget and not bold)
+    assert re.findall(r"([A-C]) has the", comparison.verdict()) == bold
 
     text, tex = terminal(comparison, columns=[metric]), latex_table(comparison, [metric], "rows")
     on_page = dict(re.findall(r"<th>([A-C])[^<]*</th><td data-value[^>]*>([^<]+)", page))

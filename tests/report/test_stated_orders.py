@@ -85,14 +85,17 @@ def medians(frame):
 
 
 def sure_winners(cells):
-    """Return the rows that are at most 5 % above each finished rival, and not above any other, in the least favorable case."""
+    """Return the rows that are at most 5 % above each finished rival, and not above any other, in the least favorable case.
+
+    There are none if a further row is that good in its most favorable case.
+    """
     names = []
     for name, most in zip(cells.index, cells["most"], strict=True):
         is_close = np.isfinite(cells["most"].to_numpy()) & (most < 1.05 * cells["least"].to_numpy())
         is_fine = is_close | (most <= cells["least"].to_numpy()) | (cells.index == name)
         if np.isfinite(most) and is_fine.all():
             names.append(name)
-    return names
+    return names if (cells["least"] < 1.05 * cells["most"].min()).sum() == len(names) else []
 
 
 def contests(cells, level):
@@ -102,10 +105,12 @@ def contests(cells, level):
 def check_lead(claim, among):
     """Check a claim, which is None or (names, wins), against the contests that it is about."""
     wins = Counter(name for cells in among for name in sure_winners(cells) if len(sure_winners(cells)) == 1)
-    if not wins or max(wins.values()) < max(ties_in(among).values(), default=0):
+    undecided = sum(not sure_winners(cells) and np.isfinite(cells["most"]).any() for cells in among)
+    *_, second, most = sorted([0, 0, *wins.values()])
+    may_be_caught = undecided and most <= second + undecided
+    if not wins or may_be_caught or most < max(ties_in(among).values(), default=0) + undecided:
         assert claim is None
         return
-    most = max(wins.values())
     assert claim == (sorted(name for name in wins if wins[name] == most), most)
     for name in claim[0]:
         assert sum(cells["true"][name] < 1.05 * cells["true"].min() for cells in among) >= most

@@ -118,15 +118,23 @@ class Budget:
             if run.status in ("finished", "target"):
                 return run.rows - 1
             return None
-        spent, limit = self.spent_by(run), self.amount
-        if self.cost == "epochs":  # An epoch ends with a whole round, as it does for the key `epochs`.
-            spent, limit = run.along("rounds"), math.ceil(round(self.amount * _rounds_per_epoch(run), 9))
+        spent, limit = self._spent_and_limit(run)
         within = np.flatnonzero(spent <= limit * (1 + ROUNDING))
         if not within.size or spent[-1] < limit * (1 - ROUNDING):
             return None
         if run.status == "diverged" and within[-1] == run.rows - 1:
             return None
         return int(within[-1])
+
+    def _spent_and_limit(self, run: Run) -> tuple[FloatArray, float]:
+        if self.cost == "epochs":  # An epoch ends with a whole round, as it does for the key `epochs`.
+            return run.along("rounds"), math.ceil(round(self.amount * _rounds_per_epoch(run), 9))
+        return self.spent_by(run), self.amount
+
+    def last_round(self, run: Run) -> int:
+        """Return the last round within the budget, for a run that has a `row_of`. It need not have a row."""
+        spent, limit = self._spent_and_limit(run)
+        return int(np.interp(limit * (1 + ROUNDING), spent, run.trace["round"]))
 
     def rows_with(self, run: Run, metric: str) -> list[int]:
         """Return the rows within the budget that have the metric. There are none if the run did not get that far."""

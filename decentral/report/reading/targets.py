@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from decentral.errors import ConfigError, counted, unknown
 from decentral.metrics.names import METRICS, WORST
 from decentral.report.note import Kind, Note
+from decentral.report.reading.between_rows import first_dip
 from decentral.report.reading.groups import listed
 from decentral.report.reading.runs import COSTS, FloatArray, Run, is_of_task, maximized
 from decentral.report.reading.unrecorded import has_only_start, how_to_record, is_left_out, lacks_curve, recorded_rows
@@ -252,14 +253,34 @@ def _known_misses(run: Run, target: Mapping[str, float], row: int) -> NDArray[np
 
 
 def least_spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
-    """Return `spent` for the round after the last one that is known to miss the target."""
-    costs = spent(run, target)
-    unchecked = resolution(run, target) - 1
-    if unchecked < 1:
+    """Return the lowest `COSTS` that a run may need to reach the target, or {} if nothing is known.
+
+    For a run that missed the target, they are what it had spent in vain.
+    """
+    row, costs = first_row(run, target), spent(run, target)
+    if row is None:
+        costs = costs_in(run, _last_miss(run, target))
+    if costs.get("rounds") is None:
         return costs
-    earliest = costs["rounds"] - unchecked
+    earliest = float(costs["rounds"] - max(resolution(run, target) - 1, 0))
+    has_checked_all_rounds = run.run_record.last_miss is not None and _would_have_stopped(run, target)
+    if not has_checked_all_rounds:
+        earliest = min(earliest, first_dip(run, target, run.rows if row is None else row))
+    if earliest == costs["rounds"]:
+        return costs
     known = [name for name, cost in costs.items() if cost is not None]
     return costs | {name: float(np.interp(earliest, run.trace["round"], run.along(name))) for name in known}
+
+
+def _last_miss(run: Run, target: Mapping[str, float]) -> int | None:
+    """Return the last row that is known to miss the target, or None."""
+    misses = np.zeros(run.rows, dtype=bool)
+    for metric, level in target.items():
+        if metric in run.trace:
+            misses |= run.sign(metric) * (run.trace[metric] - level) > 0
+    if not misses.any():
+        return None
+    return int(np.flatnonzero(misses)[-1])
 
 
 def resolution_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[Note]:

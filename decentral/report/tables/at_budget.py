@@ -16,10 +16,11 @@ from decentral.experiment.remedy import Remedy
 from decentral.logs import number
 from decentral.metrics.names import METRICS
 from decentral.report.note import Kind, Note
+from decentral.report.reading.between_rows import range_after
 from decentral.report.reading.budget import END, FAILED, RECENT, Budget
 from decentral.report.reading.groups import groups, listed
 from decentral.report.reading.runs import COSTS, Run, cost_named
-from decentral.report.reading.targets import check_recorded, costs_in, finite
+from decentral.report.reading.targets import check_recorded, costs_in, finite, resolution
 from decentral.report.reading.tuned import how_tuned
 from decentral.report.reading.unrecorded import how_to_record
 from decentral.report.tables import columns
@@ -136,11 +137,28 @@ def _with_bounds(row: Row, cell: Cell, budget: Budget, metric: str) -> Cell:
     if row.refused:
         return cell
     if cell.value is not None:
-        value = row.group.middle.sign(metric) * _rounded(cell.value)
-        return replace(cell, bounds=Bounds(value, value))
+        ranges = [found for run in row.group.runs if (found := _range_of(run, budget, metric))]
+        low, high = (quartiles(ends)[1] for ends in zip(*ranges, strict=True))
+        if low is not None and high is not None:
+            return replace(cell, bounds=Bounds(_rounded(low), _rounded(high)))
+        return replace(cell, bounds=Bounds(-math.inf, math.inf))
     if any(run.status == "diverged" and budget.row_of(run) is None for run in row.group.runs):
         return replace(cell, bounds=Bounds(math.inf, math.inf))
     return replace(cell, bounds=Bounds(-math.inf, math.inf))
+
+
+def _range_of(run: Run, budget: Budget, metric: str) -> tuple[float, float] | None:
+    """Return the least and the most that a metric may be at the budget, with `Run.sign`. None leaves the run out."""
+    value, rows = budget.ranked_value(run, metric), budget.rows_with(run, metric)
+    if value is None and not budget.has_only_start(run):
+        return None
+    if value is None:
+        return -math.inf, math.inf
+    if math.isfinite(value):
+        has_stopped_late = _stopped_at_target(run, budget) and resolution(run, run.run_record.target or {}) > 1
+        if has_stopped_late or run.trace["round"][rows[-1]] < budget.last_round(run):
+            return range_after(run, metric, rows[-1])
+    return run.sign(metric) * value, run.sign(metric) * value
 
 
 def _with_winners(rows: Sequence[Row], cells: Sequence[Cell], metric: str) -> list[Cell]:
@@ -308,10 +326,15 @@ def _ending(run: Run) -> str:
 
 
 def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
-    """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if no setting has a winner."""
+    """Return a sentence such as "LEAD has the lowest test_loss at the end".
+
+    It is "" if no method leads, unless more rows might change that.
+    """
     contests = by_setting(rows, [cell.bounds for cell in column.cells], [column.metric])
     lead = lead_in([standing(contest, tie=0) for contest in contests])
     if not lead.is_decided:
+        if any(bounds.low < bounds.high < math.inf for contest in contests for bounds in contest.values()):
+            return f"By {column.metric} {budget.in_words}, the runs do not decide between {listed(lead.names)}."
         return ""
     extreme = "lowest"
     if column.metric in rows[0].group.middle.maximize:

@@ -33,7 +33,7 @@ def graph_verdict(comparison: Comparison) -> list[str]:
         worst: list[str] = []
         if not sentences:
             worst = [graph for graph in standings[0].worst if all(graph in one.worst for one in standings)]
-        sentences.append(_sentence(noun, lead_in(standings), sorted(worst)))
+        sentences.append(_sentence(noun, lead_in(standings), sorted(worst), _contests_in_words(comparison)))
     if not sentences:
         return []
     return [" ".join(sentences)]
@@ -56,6 +56,16 @@ def _standings(comparison: Comparison, column: Column) -> list[Standing]:
     return [standing(contest, tie) for contest in contests]
 
 
+def _contests_in_words(comparison: Comparison) -> str:
+    """Say what the graphs are ordered for. A method has one order in each setting."""
+    methods = [next(iter(rows.values())).group.method for rows in by_method_and_graph(comparison.rows).values()]
+    if len(set(methods)) == len(methods):
+        return "methods"
+    if len(set(methods)) == 1:
+        return "settings"
+    return "pairs of method and setting"
+
+
 def _name(on_axis: str, row: Row) -> str:
     """An axis names its key once, but in a sentence a value such as 0.5 needs it."""
     settings = row.group.place | row.group.own
@@ -65,9 +75,9 @@ def _name(on_axis: str, row: Row) -> str:
     return on_axis
 
 
-def _sentence(noun: str, lead: Lead, worst: Sequence[str]) -> str:
+def _sentence(noun: str, lead: Lead, worst: Sequence[str], contests: str) -> str:
     clauses = []
-    share = lead.share(lead.wins, "for", "methods")
+    share = lead.share(lead.wins, "for", contests)
     if not lead.is_decided:
         clauses.append(f"the runs do not decide between the graphs {listed(lead.names)}")
     elif len(lead.names) == 1:
@@ -75,7 +85,7 @@ def _sentence(noun: str, lead: Lead, worst: Sequence[str]) -> str:
     elif lead.names:
         clauses.append(f"the best graphs are {listed(lead.names)}, each{share}")
     if lead.ties:
-        clauses.append(f"{listed(lead.tied)} tie as best{lead.share(lead.ties, 'for', 'methods')}")
+        clauses.append(f"{listed(lead.tied)} tie as best{lead.share(lead.ties, 'for', contests)}")
     if worst:
         clauses.append(f"the worst is {listed(worst)}")
     return f"By {noun}, {', and '.join(clauses)}."

@@ -34,29 +34,40 @@ class Standing:
     """The outcome of a contest, such as that of the methods on one graph.
 
     Attributes:
-        best: The names that are sure to be the best, or to tie with the best.
-        contenders: The names that may be the best. They include `best`.
-        worst: The names that are sure to be the worst, or to tie with it. There are none if all may tie.
+        best: The name that wins, or the names that tie for the first place. There are none if the bounds leave that open.
+        contenders: The names that may be the best, or may tie with it. They include `best`.
+        worst: The names that are the worst, or tie with it. There are none if the bounds leave that open, or all may tie.
+        is_open: Whether there is no `best`, unless all results were cut off or diverged.
     """
 
     best: list[str]
     contenders: list[str]
     worst: list[str]
+    is_open: bool
 
 
 def standing(results: Mapping[str, Bounds], tie: float = TIE) -> Standing:
     """Order results by name. Those that differ by less than the share `tie` count as equal."""
-    best, contenders, worst = [], [], []
+    best, contenders, worst, maybe_worst = [], [], [], []
     every = list(results.values())
     for place, (name, own) in enumerate(results.items()):
         others = every[:place] + every[place + 1 :]
+        if own.low == math.inf:
+            continue
         if all(_is_no_worse(own, other, tie) for other in others):
             best.append(name)
-        if own.low < math.inf and all(_is_at_most(own.low, other.high, tie) for other in others):
+        if all(_is_at_most(other.low, own.high, tie) for other in others):
+            maybe_worst.append(name)
+        if all(_is_at_most(own.low, other.high, tie) for other in others):
             contenders.append(name)
-        elif own.low < math.inf and all(_is_no_worse(other, own, tie) for other in others):
+        elif all(_is_no_worse(other, own, tie) for other in others):
             worst.append(name)
-    return Standing(best, contenders, worst)
+    if best != contenders:
+        best = []
+    if worst != maybe_worst:
+        worst = []
+    are_all_cut_off = all(bounds.low >= 0 and not bounds.has_value for bounds in every)
+    return Standing(best, contenders, worst, is_open=not best and not are_all_cut_off)
 
 
 def _is_no_worse(own: Bounds, other: Bounds, tie: float) -> bool:

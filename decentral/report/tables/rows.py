@@ -18,7 +18,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report.reading.groups import Group, groups
 from decentral.report.reading.modelled_time import DEFAULT_T_C, DEFAULT_T_G
 from decentral.report.reading.runs import COSTS, Run, Source, as_runs, cost_named, networks_of
-from decentral.report.reading.targets import chosen, costs_in, least_spent, median_best, spent
+from decentral.report.reading.targets import chosen, least_spent, median_best, spent
 from decentral.report.tables.coordinates import differing_keys
 from decentral.report.tables.order import Bounds, standing
 
@@ -44,7 +44,7 @@ class Row:
             target has different coordinates in the rows of that place.
         least_costs: For each run, the lowest costs that it may need. They are below `costs` if the target was checked
             only in some rounds. For a run that missed the target, they are what it had spent.
-        won: The costs in which the row is sure to be the cheapest of its place, or to tie with the cheapest.
+        won: The costs in which the row is the cheapest of its place, or ties with the cheapest; see `Standing.best`.
         traffic: The cost by which tables, figures and verdicts count traffic: "bytes_per_agent", "ideal_bits" or "bits".
     """
 
@@ -207,7 +207,7 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
     rows = []
     for group in groups(runs):
         spendings = tuple(spent(run, target) for run in group.runs)
-        least = {run: least_spent(run, target) or _spent_in_vain(run, target) for run in group.runs}
+        least = {run: least_spent(run, target) for run in group.runs}
         rows.append(Row(group, spendings, median_best(group.runs, metric), metrics=tuple(target), least_costs=least))
 
     def order(row: Row) -> tuple[bool, float, float]:
@@ -221,17 +221,6 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
     if cost == "modelled" and is_timed(runs):
         places.sort(key=lambda place: order(place[0]))
     return with_ratios([row for place in places for row in place])
-
-
-def _spent_in_vain(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
-    """Return the costs of a run up to the last round that is known to miss the target, or {} if there is none."""
-    misses = np.zeros(run.rows, dtype=bool)
-    for metric, level in target.items():
-        if metric in run.trace:
-            misses |= run.sign(metric) * (run.trace[metric] - level) > 0
-    if not misses.any():
-        return {}
-    return costs_in(run, int(np.flatnonzero(misses)[-1]))
 
 
 def with_ratios(rows: Sequence[Row]) -> list[Row]:

@@ -32,8 +32,8 @@ class Lead:
     """The names that win the most of several contests, and those that tie for the first place.
 
     Attributes:
-        names: Those that win the most alone, or none if a tie is more frequent. If no contest has a winner or a tie,
-            they are all that may win one.
+        names: Those that win the most alone. There are none if a tie is more frequent, or if the open contests may
+            change the lead. If there is no tie either, they are all that may win a contest.
         wins: How many contests each of them is sure to win.
         contests: How many there are.
         may_win_more: Whether one of the named may win a further contest, or tie in it.
@@ -65,7 +65,8 @@ class Lead:
     def sentence(self, singular: str, plural: str, what: str, rows: Sequence[Row]) -> str:
         """Return a text such as "A needs the least time on 2 of 3 graphs. A and B tie on 1 of 3 graphs." """
         settings = "in", "settings"
-        if all(key.startswith("graph.") for row in rows for key in row.group.place):
+        keys = {key for row in rows for key in row.group.place}
+        if "graph.weights" not in keys and all(key.startswith("graph.") for key in keys):
             settings = "on", "graphs"
         tied = listed(self.tied)
         if not self.wins:
@@ -80,13 +81,15 @@ class Lead:
 def lead_in(standings: Sequence[Standing]) -> Lead:
     wins = Counter(one.best[0] for one in standings if len(one.best) == 1)
     ties = Counter(tuple(sorted(one.best)) for one in standings if len(one.best) > 1)
-    if not wins and not ties:
+    tied = max(sorted(ties), key=ties.__getitem__, default=())
+    most, second, *_ = sorted([*wins.values(), 0, 0], reverse=True)
+    open_contests = sum(one.is_open for one in standings)
+    may_be_caught = open_contests > 0 and second + open_contests >= most
+    if may_be_caught or most < ties[tied] + open_contests:
+        most = 0
+    if not most and not ties:
         contenders = {name for one in standings for name in one.contenders}
         return Lead(tuple(sorted(contenders)), 0, len(standings))
-    tied = max(sorted(ties), key=ties.__getitem__, default=())
-    most = max(wins.values(), default=0)
-    if most < ties[tied]:
-        most = 0
     names = tuple(sorted(name for name, count in wins.items() if count == most))
     may_win_more = any(name in one.contenders and name not in one.best for one in standings for name in names + tied)
     return Lead(names, most, len(standings), may_win_more, tied, ties[tied])
