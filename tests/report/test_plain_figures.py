@@ -13,7 +13,7 @@ from matplotlib.text import Text
 
 from decentral.cli import reporting
 from decentral.report import Run, draw, groups, paper, report, table
-from decentral.report.drawing import cost_plots, figures, plots, size_plots
+from decentral.report.drawing import cost_plots, figures, panel_grid, plots, size_plots
 from decentral.report.drawing.choice import AUTOMATIC
 from decentral.report.html import page_of
 from decentral.report.tables.comparison import compared
@@ -45,7 +45,7 @@ def texts_of(figure):
 @pytest.mark.parametrize("width", [None, "column"])
 def test_the_notes_are_in_the_caption_and_not_in_the_figure(width, monkeypatch):
     monkeypatch.setattr(plots, "usual_costs", lambda traffic: ["rounds"])
-    monkeypatch.setattr(plots, "PANELS", 2)
+    monkeypatch.setattr(panel_grid, "PANELS", 2)
     comparison = compared([made(method, graph) for method in "AB" for graph in ("ring", "star", "path")])
     if width:
         pictures = paper.pictures(comparison, width, (), AUTOMATIC)

@@ -414,15 +414,20 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
 
 def by_method_and_graph(rows: Sequence[Row]) -> dict[str, dict[str, Row]]:
     """Return the rows by their label with any other setting, and by graph. It is empty unless the graph varies."""
+    return {", ".join(filter(None, names)): graphs for names, graphs in by_label_and_setting(rows).items()}
+
+
+def by_label_and_setting(rows: Sequence[Row]) -> dict[tuple[str, str], dict[str, Row]]:
+    """Return `by_method_and_graph` with the label and the other settings apart."""
     rows = [row for row in rows if not row.refused]
     if _x_component(rows) != "graph":
         return {}
-    found: dict[str, dict[str, Row]] = {}
+    found: dict[tuple[str, str], dict[str, Row]] = {}
     for title, places in _arranged(rows, "graph")[0].items():
         for graph, here in places.items():
             for label, row in sorted(here.items(), key=lambda item: item[1].group.position):
-                found.setdefault(", ".join(filter(None, (label, title))), {})[graph or "default"] = row
-    return {label: graphs for label, graphs in found.items() if len(graphs) > 1}
+                found.setdefault((label, title), {})[graph or "default"] = row
+    return {names: graphs for names, graphs in found.items() if len(graphs) > 1}
 
 
 def _axis_keys(rows: Sequence[Row], subject: str) -> list[str]:

@@ -15,7 +15,15 @@ from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, need, unknown
 from decentral.metrics.names import WORST
-from decentral.report.drawing import cost_plots, grid_maps, heat_maps, setting_plots, size_plots, training_plots
+from decentral.report.drawing import (
+    cost_plots,
+    grid_maps,
+    heat_maps,
+    panel_grid,
+    setting_plots,
+    size_plots,
+    training_plots,
+)
 from decentral.report.drawing.choice import AUTOMATIC, Plot, Scales, compared_for_figures, shown_rows
 from decentral.report.drawing.figures import (
     COLUMN,
@@ -50,7 +58,6 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-PANELS = 12  # most panels of a figure, one for each graph and problem
 FEW = 4  # most labels for which the expected rates are drawn too
 GRAPHS = 12  # most graphs that get a figure
 SPLITS = 4  # most data partitions that get one
@@ -160,14 +167,14 @@ def progress_pictures(
 
 def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> list[Picture]:
     """Draw a curve for each graph, in a panel for each method, if the graph varies."""
-    methods = cost_plots.by_method_and_graph(shown_rows(comparison))
+    methods = cost_plots.by_label_and_setting(shown_rows(comparison))
     graphs = list(dict.fromkeys(graph for rows in methods.values() for graph in rows))
     if not graphs:
         return []
     shown = {graphs[round(k)] for k in np.linspace(0, len(graphs) - 1, cost_plots.NAMED)}
     curves = [
-        replace(row.group, method="", label=graph, place={"algorithm.name": method})
-        for method, rows in methods.items()
+        replace(row.group, method="", label=graph, place={"algorithm.name": label, "setting.name": setting or None})
+        for (label, setting), rows in methods.items()
         for graph, row in rows.items()
         if graph in shown
     ]
@@ -233,18 +240,17 @@ def _caption(curves: Sequence[Group], metric: str, to: Mapping[str, float], cost
 
 
 def _places(together: Sequence[Group], axis: str) -> list[list[Group]]:
-    """Return the groups of each panel of `convergence`."""
+    """Return the groups of each place that has a curve."""
     # a single agent sends nothing
     drawn = [group for group in together if group.middle.rows and (group.along(axis) > 0).any()] or together
-    places = [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
-    if len(places) > PANELS:  # an evenly spaced selection
-        return [places[k * len(places) // PANELS] for k in range(PANELS)]
-    return places
+    return [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
 
 
 def _not_drawn(together: Sequence[Group], axis: str) -> str:
     """Return a sentence on the places and labels that `convergence` leaves out, or ""."""
-    drawn = list(itertools.chain(*_places(together, axis)))
+    every = _places(together, axis)
+    grid = panel_grid.arranged([place[0].place for place in every])
+    drawn = [group for index in panel_grid.indices(grid) for group in every[index]]
     places, labels = {group.where for group in drawn}, {group.label for group in drawn}
     omitted = [group.where for group in together if group.where not in places]
     omitted += [group.label for group in together if group.label not in labels]
@@ -314,12 +320,11 @@ def convergence(
     if axis not in COST_WORDS:
         raise ConfigError(unknown("axis", axis, COST_WORDS))
     looks = looks_of(together)
-    places, columns = _grid(_places(together, axis))
+    every = _places(together, axis)
     has_caption = width is not None  # It explains the stars, lines and bands.
-    width = width or (COLUMN if len(places) == 1 else PAGE)
-    if width < 1.5 * columns:  # three panels would leave a gap in two columns
-        columns = 1 if len(places) == 3 else 2
-    rows = math.ceil(len(places) / columns)
+    width = width or (COLUMN if len(every) == 1 else PAGE)
+    grid = panel_grid.arranged([place[0].place for place in every], width)
+    places, rows, columns = [every[index] for index in panel_grid.indices(grid)], len(grid), len(grid[0])
     row_height = 1.6 if width > 1.5 * COLUMN else 1.15
     legend_height = 0.155 * (legend_rows(looks, width) + bool(to))  # The target has entries too.
     with styled():
@@ -330,11 +335,8 @@ def convergence(
         curves = [[_curve(group, axis, metric) for group in place] for place in places]
         scales = _scales(places, curves, metric, to or {}, scales)
         shared = _in_view(places, curves, scales)
-        for k, (panel, place) in enumerate(itertools.zip_longest(panels.flat, places)):
-            if place is None:
-                panel.set_visible(False)
-                continue
-            handles += _draw(panel, place, curves[k], looks, axis, metric, to or {}, scales, shared)
+        for panel, place, found in zip(panel_grid.in_use(panels, grid), places, curves, strict=True):
+            handles += _draw(panel, place, found, looks, axis, metric, to or {}, scales, shared)
             if forecasts and _expects(together, axis, metric):
                 handles += _draw_expected(panel, place, looks, metric)
             if len(places) > 1:
@@ -364,19 +366,6 @@ def _thin_ticks(panel: Axes, axis: str, most: int) -> None:
     else:
         panel.locator_params(axis="x", numticks=most + 1)
         panel.tick_params(axis="x", which="minor", labelbottom=False)
-
-
-def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
-    """Return the places in the order of their panels, and the number of columns. Two crossed settings form rows and columns."""
-    keys = list(places[0][0].place)
-    values = [list(dict.fromkeys(repr(place[0].place[key]) for place in places)) for key in keys]
-    if len(keys) == 2 and math.prod(map(len, values)) == len(places):
-        for across in sorted((0, 1), key=lambda k: -len(values[k])):
-            if 1 < len(values[across]) <= 4:
-                order = (1 - across, across)
-                ordered = sorted(places, key=lambda at: [values[k].index(repr(at[0].place[keys[k]])) for k in order])
-                return ordered, len(values[across])
-    return places, {1: 1, 2: 2, 4: 2}.get(len(places), 3)
 
 
 def overview_costs(traffic: str) -> tuple[str, ...]:
