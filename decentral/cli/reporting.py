@@ -20,9 +20,10 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--out", type=Path, help="output folder (default: the run's folder, or a new one next to the runs)")
     add("--to", metavar="METRIC=LEVEL", help="target, e.g. grad_norm_sq_worst=1e-10 (default: that of the runs)")
     text = (
-        "draw this figure instead of the usual ones, e.g. test_error:ideal_bits or loss:epochs; repeat it for several"
+        "draw this figure instead of the usual ones: a metric against a cost, e.g. test_error:ideal_bits, "
+        "or a cost against spectral_gap or agents, e.g. rounds:spectral_gap; repeat it for several"
     )
-    add("--figure", action="append", metavar="METRIC:COST", help=text)
+    add("--figure", action="append", metavar="Y:X", help=text)
     add("--xscale", choices=["linear", "log"], help="scale of the curves' cost (default: what suits the curves)")
     add("--yscale", choices=["linear", "log"], help="scale of the curves' metric (default: what suits the curves)")
     add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
@@ -96,7 +97,8 @@ def report(options: Namespace) -> None:
         figures = [name.removeprefix(f"{options.name}-") for name in figures]
     if options.figure:
         print(f"  {', '.join(figures)}", file=sys.stderr)
-    for usual, what in CONTENTS.items():
-        if written := [name for name in usual if name in figures]:
-            print(f"  {what}: {', '.join(written)}", file=sys.stderr)
+    else:
+        for usual, what in CONTENTS.items():
+            if written := [name for name in usual if name in figures]:
+                print(f"  {what}: {', '.join(written)}", file=sys.stderr)
     print(page)

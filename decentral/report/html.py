@@ -13,7 +13,7 @@ from decentral.experiment import marks, shell
 from decentral.logs import number
 from decentral.report import page_data
 from decentral.report.drawing import grid_maps
-from decentral.report.drawing.figures import COLORS, MARK, looks_of
+from decentral.report.drawing.figures import COLORS, MARK, Slopes, looks_of
 from decentral.report.drawing.plots import left_out
 from decentral.report.note import Kind
 from decentral.report.paragraph import paragraph
@@ -37,7 +37,7 @@ LEADING = {"by-graph": "Which graph", "heatmap": "Which method on which graph", 
 """The figures that precede the table, with their headings."""
 
 
-def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) -> str:
+def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]], slopes: Sequence[Slopes] = ()) -> str:
     """The page as text; `images` are (name, caption, PNG), inlined."""
     jinja2 = need("jinja2", "the report page")
     environment = jinja2.Environment(
@@ -95,6 +95,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         counting=[*how_counted(column.key for column in columns), *how_timed(runs)],
         phone=Priority.PHONE,
         tuned=tuned_values(rows),
+        slopes=slopes,
         leading=[
             (heading, figure) for name, heading in LEADING.items() for figure in figures if figure["name"] == name
         ],

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from decentral.errors import ConfigError, need
 from decentral.report.drawing import cost_plots, grid_maps, heat_maps, plots
-from decentral.report.drawing.choice import Plot, Scales, caption_notes, shown_rows
+from decentral.report.drawing.choice import Plot, Scales, Scaling, caption_notes, shown_rows
 from decentral.report.drawing.figures import MARK, Picture, blank, styled, words_above
 from decentral.report.drawing.legends import legend
 from decentral.report.drawing.own_axes import OF_COSTS, cost_panels
@@ -21,7 +21,7 @@ from decentral.report.folder import safe_name
 from decentral.report.paragraph import paragraph
 from decentral.report.reading.runs import LISTED, Run, cost_in_words, networks_of
 from decentral.report.tables.comparison import Comparison
-from decentral.report.tables.latex import WIDTHS, latex_table, points_of, tuned_latex
+from decentral.report.tables.latex import WIDTHS, latex_table, points_of, slopes_latex, tuned_latex
 from decentral.report.tables.rows import Row
 from decentral.report.tables.verdict import main_cost
 from decentral.report.wording import aim_in_words, how_counted, how_timed, metric_as_subject
@@ -39,7 +39,9 @@ SMALLEST_FONT = 7.0
 NARROWEST_CELL = 0.4  # inches, in a heat map
 
 
-def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot], scales: Scales) -> list[Picture]:
+def pictures(
+    comparison: Comparison, width: str | float, chosen: Sequence[Plot | Scaling], scales: Scales
+) -> list[Picture]:
     """Draw the `chosen` figures, or else all, at a width such as "column". The caption of each has all of its notes."""
     inches, rows = points_of(width) / POINTS_PER_INCH, shown_rows(comparison)
     drawn = plots.progress_pictures(comparison, chosen, scales, forecasts=False, width=inches)
@@ -144,6 +146,9 @@ def latex_files(
     for picture in drawn:
         image = rf"{OWN_FOLDER}\centering\includegraphics{{\folder {in_paper(prefix, picture.name)}}}"
         files[f"{picture.name}.tex"] = float_of("figure", picture.name, picture.caption, image)
+        if slopes := picture.slopes:
+            name = f"{picture.name}-slopes"
+            files[f"{name}.tex"] = float_of("table", name, slopes.caption, slopes_latex(slopes.columns, width))
     return files
 
 

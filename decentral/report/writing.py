@@ -10,7 +10,7 @@ from pathlib import Path
 from decentral.errors import ConfigError, counted, need, unknown
 from decentral.report import html, paper
 from decentral.report.drawing import figures, grid_maps, plots
-from decentral.report.drawing.choice import Plot, Scales, compared_for_figures
+from decentral.report.drawing.choice import Plot, Scales, compared_for_figures, parse_figure
 from decentral.report.folder import PAGE, safe_name, write_report
 from decentral.report.reading.runs import BITS, COSTS, Run, Source, networks_of
 from decentral.report.tables.comparison import priced
@@ -20,6 +20,7 @@ CONTENTS = {
     ("heatmap",): "methods against graphs",
     (grid_maps.NAME,): "two keys of a method, with the unstable cells",
     ("agents", "gap", "properties"): "cost to reach the target, by varied setting",
+    ("rounds-spectral_gap", "rounds-agents"): "rounds to reach the target, with fitted slopes",
     ("overview", *COSTS): "error against each cost",
     ("consensus",): "consensus error against rounds",
     ("compression_error",): "compression error against rounds",
@@ -65,6 +66,7 @@ def report(
         at: A budget in place of the target, such as "rounds=500". Without a target it is "end".
         metrics: The metrics of the table at that budget. By default they are those of `figure`.
         figure: The figures to draw in place of the usual ones, each as METRIC:COST, such as "test_error:ideal_bits".
+            COST:spectral_gap and COST:agents draw a cost to reach the target, with each method's fitted slope.
         xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
         yscale: The scale of their metric.
         name: With `width`, the prefix of the LaTeX labels and of the PDF files, which tells several reports in one
@@ -97,10 +99,11 @@ def report(
     if isinstance(figure, str):
         figure = [figure]
     runs = priced(runs, network, t_g)
-    chosen, scales = [Plot.parse(text, networks_of(runs)) for text in figure], Scales(xscale, yscale)
+    chosen, scales = [parse_figure(text, networks_of(runs)) for text in figure], Scales(xscale, yscale)
     folder = Path(out_dir) if out_dir is not None else default_folder(runs)
     traffic = traffic or next((plot.cost for plot in chosen if plot.cost in BITS), None)
-    comparison = compared_for_figures(runs, to, at, [plot.metric for plot in chosen], metrics, traffic)
+    drawn = [plot.metric for plot in chosen if isinstance(plot, Plot)]
+    comparison = compared_for_figures(runs, to, at, drawn, metrics, traffic)
     plots.require_rounds(runs)
     if progress:
         progress(f"drawing the figures of {counted(len(runs), 'run')}")
@@ -127,7 +130,8 @@ def report(
         files |= {f"{picture.name}.{format}": rendered[format] for format in formats}
         if name:
             files[f"{paper.in_paper(name, picture.name)}.pdf"] = files.pop(f"{picture.name}.pdf")
-    write_report(folder, html.page_of(comparison, images), files)
+    slopes = [picture.slopes for picture in pictures if picture.slopes]
+    write_report(folder, html.page_of(comparison, images, slopes), files)
     return folder / PAGE
 
 

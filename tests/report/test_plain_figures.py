@@ -56,7 +56,7 @@ def test_the_notes_are_in_the_caption_and_not_in_the_figure(width, monkeypatch):
     assert {"heatmap", "by-graph", "gap"} < captions.keys() and "Not shown: path." in captions["rounds"]
     for picture in pictures:
         texts = texts_of(picture.figure)
-        assert "A*" in texts and "\n" not in picture.figure.get_suptitle()
+        assert "A*" in [text.partition(":")[0] for text in texts] and "\n" not in picture.figure.get_suptitle()
         assert not [text for text in texts if "Variant" in text or "shown" in text or text.endswith(".")]
 
 

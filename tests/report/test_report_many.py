@@ -156,7 +156,6 @@ def test_the_figure_of_costs_says_what_it_shows_and_who_missed_the_target(study:
 
 @pytest.mark.core
 def test_rounds_over_the_gap_of_many_graphs() -> None:
-    """One method needs 3/gap rounds, the other 5/√gap: these powers are in the legend."""
     rows = []
     for k, gap in enumerate(np.geomspace(1e-4, 0.09, 30)):
         for label, needed in ("A", round(300 / gap)), ("B", round(5000 / gap**0.5)):
@@ -165,8 +164,8 @@ def test_rounds_over_the_gap_of_many_graphs() -> None:
             rows.append(Row(group, ({"rounds": needed, "bytes_per_agent": needed},), None))
     looks = looks_of([row.group for row in rows])
     figure = cost_plots.over_gap(rows, looks, {"gap": 1e-3})
-    assert figure is not None and "30 graphs" in figure.get_suptitle()
-    assert [text.get_text() for text in figure.legends[0].get_texts()] == ["A: gap$^{-1.00}$", "B: gap$^{-0.50}$"]
+    assert figure is not None
+    assert [text.get_text() for text in figure.legends[0].get_texts()] == ["A", "B"]
     assert cost_plots.over_gap(rows[:40], looks, {"gap": 1e-3}) is None
 
 

@@ -11,11 +11,12 @@ from decentral.report.escaping import check_labels
 from decentral.report.note import Kind
 from decentral.report.reading.budget import END, FAILED, Budget
 from decentral.report.reading.groups import Group
-from decentral.report.reading.runs import COST_WORDS, Networks, Run, cost_named
+from decentral.report.reading.runs import COST_WORDS, COSTS, Networks, Run, cost_named
 from decentral.report.reading.targets import check_recorded, finite, shared_target, with_accuracy
 from decentral.report.tables.comparison import Comparison, compared
 from decentral.report.tables.notes import differences_in_words
 from decentral.report.tables.rows import Row, without_costs
+from decentral.report.tables.slopes import PROPERTIES
 from decentral.report.tables.verdict import ranked_costs
 
 SCALES = ("linear", "log")
@@ -44,16 +45,31 @@ class Plot:
     metric: str
     cost: str
 
-    @classmethod
-    def parse(cls, text: str, networks: Networks = ("",)) -> Plot:
-        """Read a text such as "test_error:bits"."""
-        metric, _, cost = text.rpartition(":")
-        if not metric:
-            raise ConfigError(f'figure "{text}" is not METRIC:COST; e.g. test_error:bits')
-        cost = cost_named(cost.strip(), networks)
-        if cost not in COST_WORDS:
-            raise ConfigError(unknown("cost", cost, [*COST_WORDS, "measured"]))
-        return cls(metric.strip(), cost)
+
+@dataclass(frozen=True)
+class Scaling:
+    """A cost to reach the target against one of `PROPERTIES`."""
+
+    cost: str
+    against: str
+
+
+def parse_figure(text: str, networks: Networks = ("",)) -> Plot | Scaling:
+    """Read a text such as "test_error:bits" or "rounds:spectral_gap"."""
+    y, _, x = (part.strip() for part in text.rpartition(":"))
+    if not y:
+        raise ConfigError(
+            f'figure "{text}" is not METRIC:COST or COST:PROPERTY; e.g. test_error:bits or rounds:spectral_gap'
+        )
+    if x in PROPERTIES:
+        if cost_named(y, networks) not in COSTS:
+            raise ConfigError(unknown("cost", y, [*COSTS, "measured"]))
+        return Scaling(cost_named(y, networks), x)
+    if cost_named(x, networks) in COST_WORDS:
+        return Plot(y, cost_named(x, networks))
+    if cost_named(y, networks) in COSTS:
+        raise ConfigError(unknown("property of the graph", x, PROPERTIES))
+    raise ConfigError(unknown("cost", x, [*COST_WORDS, "measured"]))
 
 
 def compared_for_figures(

@@ -53,7 +53,6 @@ GRAPH_NUMBERS: dict[str, Callable[[GraphFacts], float | None]] = {
 MOST = 24  # most categories on an x-axis; more graphs are drawn against their spectral gap
 NAMED = 8  # most graphs that are named along an axis of spectral gaps
 NESTED = 4  # most markers that can be told apart at one point
-SLOW = 0.1  # spectral gap below which the graph, and not the problem, limits convergence
 ROOM = 40  # most markers side by side in a figure one column wide
 LONG = 36  # most characters of a label in such a figure
 ARROW = [(0, 0.2), (0, 1), (-0.2, 0.7), (0, 1), (0.2, 0.7), (0, 1), (0, 0.2)]  # a marker that points up from its place
@@ -181,28 +180,20 @@ def panels_left_out(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]]) ->
     return [title for title in sets if title not in _shown_panels(sets, together)]
 
 
-def exponent(gaps: Sequence[float], rounds: Sequence[float]) -> float | None:
-    """Fit rounds ~ gap^-p by least squares to the gaps below `SLOW`. Return p, or None if there are fewer than five."""
-    x, y = np.log([gaps, rounds])
-    slow = x < np.log(SLOW)
-    return -float(np.polyfit(x[slow], y[slow], 1)[0]) if slow.sum() >= 5 else None
-
-
 def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Draw the `main_cost` and the rounds to reach the target against the spectral gap of many graphs, with fitted exponents.
+    """Draw the `main_cost` and the rounds to reach the target against the spectral gap of many graphs.
 
     The result is None unless there are more than `MOST` different gaps and some row reached the target.
     """
     placed = [(gap, row) for row in rows if (gap := row.group.gap)]
     if len({gap for gap, _ in placed}) <= MOST or all(row.median("rounds") is None for row in rows):
         return None
-    graphs = len({row.group.where for _, row in placed})
     with styled():
         drawn = blank(PAGE, 3.9 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
         for panel, cost in zip(panels, (main_cost(rows), "rounds"), strict=True):
             handles = _draw_over_gap(panel, rows, looks, cost)
-        drawn.suptitle(f"{aim(rows, to)}, on {graphs} graphs", fontsize=7)
+        drawn.suptitle(aim(rows, to), fontsize=7)
         legend(drawn, handles, PAGE, handlelength=1.0)
     return drawn
 
@@ -213,15 +204,12 @@ def _draw_over_gap(panel: Axes, rows: Sequence[Row], looks: Mapping[str, dict[st
     handles = []
     for label, look in looks.items():
         of_label = [(gap, row) for gap, row in placed if row.group.label == label]
-        reached = [(gap, median) for gap, row in of_label if (median := row.median(cost)) is not None]
         marker = {"color": look["color"], "marker": look["marker"], "markersize": 3.4, "linestyle": ""}
         for gap, row in of_label:
             draw_point(panel, gap, row, marker, cost)
-        power = exponent(*zip(*reached, strict=True)) if cost == "rounds" and reached else None
-        name = look["label"] if power is None else f"{look['label']}: gap$^{{{-power:.2f}}}$"
-        handles += panel.plot([], [], label=name, **marker)
+        handles += panel.plot([], [], label=look["label"], **marker)
     panel.set_xscale("log")
-    panel.set_xlabel(_gap_label(rows))
+    panel.set_xlabel(gap_label(rows))
     _name_some_graphs(panel, {gap: row.group.where for gap, row in placed})
     return [*handles, *arrow_in_legend(panel, rows)]
 
@@ -261,7 +249,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
             for panel, cost in ((upper, main_cost(rows)), (lower, "rounds")):
                 set_cost_axis(panel, rows, cost)
                 _draw_along_gap(panel, places, looks, cost)
-                panel.set_xlabel(_gap_label(rows))
+                panel.set_xlabel(gap_label(rows))
                 panel.label_outer()
             _name_graphs(upper, places, 0.02 * len(sets))
             upper.set_title(words_above(title))
@@ -293,13 +281,17 @@ def _gaps(places: Places) -> list[float]:
 
 
 def _draw_along_gap(panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost: str) -> None:
-    ticker, gaps = need("matplotlib.ticker", "a figure"), _gaps(places)
-    panel.set_xscale("log")
+    gaps = _gaps(places)
+    set_gap_axis(panel, gaps)
     for label, look in looks.items():
         for gap, here in zip(gaps, places.values(), strict=True):
             if label in here:
                 draw_point(panel, gap, here[label], look, cost)
-    span = max(gaps) / min(gaps)
+
+
+def set_gap_axis(panel: Axes, gaps: Sequence[float]) -> None:
+    ticker, span = need("matplotlib.ticker", "a figure"), max(gaps) / min(gaps)
+    panel.set_xscale("log")
     panel.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if span < 50 else (1, 3) if span < 500 else (1,)))
     panel.xaxis.set_major_formatter("{x:g}")
     panel.xaxis.set_minor_formatter(ticker.NullFormatter())
@@ -328,7 +320,7 @@ def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
         if by_gap:
             _draw_along_gap(panel, places, looks, cost)
             _name_graphs(panel, places, 0.02)
-            panel.set_xlabel(_gap_label(rows))
+            panel.set_xlabel(gap_label(rows))
         else:
             _draw(panel, places, looks, cost)
             _label_x_axis(panel, places, subject, panel.bbox.width / panel.figure.dpi / len(places))
@@ -359,7 +351,7 @@ def _shared(rows: Sequence[Row], entry: Callable[[RunRecord], str | None]) -> st
     return values.pop() if len(values) == 1 else None
 
 
-def _gap_label(rows: Sequence[Row]) -> str:
+def gap_label(rows: Sequence[Row]) -> str:
     weights = _shared(rows, lambda record: record.graph.weights)
     label = "spectral gap"
     if any(len({run.run_record.graph.gap for run in row.group.runs} - {None}) > 1 for row in rows):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -75,13 +75,25 @@ METRICS = {
 
 
 @dataclass(frozen=True)
+class Slopes:
+    """A table of fitted slopes, with the cells of each column by its heading."""
+
+    caption: str
+    columns: Mapping[str, Sequence[str]]
+
+
+@dataclass(frozen=True)
 class Picture:
-    """A figure, the name of its file without suffix, what it shows, and the notes that concern only this figure."""
+    """A figure, the name of its file without suffix, what it shows, and the notes that concern only this figure.
+
+    `slopes` is the table of its fits, if it has any.
+    """
 
     name: str
     figure: Figure
     caption: str
     notes: Sequence[Note] = ()
+    slopes: Slopes | None = None
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,7 @@ from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotli
 from decentral.report.reading.keys import key_in_words
 
 if TYPE_CHECKING:
-    from matplotlib.figure import Figure
+    from matplotlib.figure import Figure, SubFigure
 
 LABEL = re.compile(r"(?P<method>.+?) \((?P<settings>\w+[=×][^()]*)\)(?P<count> \(\d+/\d+\))?")
 """The label of a method with settings, such as "LEAD (bits=4, step_size×0.5) (2/3)"."""
@@ -83,7 +83,7 @@ class Legend:
                 text.set_fontweight("bold")
 
 
-def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) -> None:
+def legend(figure: Figure | SubFigure, handles: Iterable[Any], width: float, **look: Any) -> None:
     """Add a legend below the figure, with each label of the handles once."""
     named = {handle.get_label(): handle for handle in handles}
     Legend.of(named).draw(figure, named, width, loc="outside lower center", columnspacing=1.0, **look)

@@ -22,9 +22,10 @@ from decentral.report.drawing import (
     panel_grid,
     setting_plots,
     size_plots,
+    slope_plots,
     training_plots,
 )
-from decentral.report.drawing.choice import AUTOMATIC, Plot, Scales, compared_for_figures, shown_rows
+from decentral.report.drawing.choice import AUTOMATIC, Plot, Scales, Scaling, compared_for_figures, shown_rows
 from decentral.report.drawing.figures import (
     COLUMN,
     METRICS,
@@ -73,7 +74,7 @@ def pictures(
     runs: Sequence[Run] | Comparison,
     to: Mapping[str, float] | None = None,
     forecasts: bool = True,
-    chosen: Sequence[Plot] = (),
+    chosen: Sequence[Plot | Scaling] = (),
     scales: Scales = AUTOMATIC,
 ) -> list[Picture]:
     """Draw the `chosen` figures, or else all: heat map, progress, cost to reach the target, graphs and partitions.
@@ -138,17 +139,23 @@ def _usual_plots(curves: Sequence[Group], metric: str, costs: Sequence[str]) -> 
 
 
 def progress_pictures(
-    comparison: Comparison, chosen: Sequence[Plot], scales: Scales, forecasts: bool, width: float | None = None
+    comparison: Comparison,
+    chosen: Sequence[Plot | Scaling],
+    scales: Scales,
+    forecasts: bool,
+    width: float | None = None,
 ) -> list[Picture]:
-    """Draw the `chosen` figures of a metric against a cost, or else the usual ones.
+    """Draw the `chosen` figures, or else the usual ones of a metric against a cost, and that of the slopes.
 
     A `width` in inches is for a paper, which gets only the costs that have a verdict.
     """
     curves = curves_of(shown_rows(comparison))
     costs = usual_costs(comparison.traffic) if width is None else ranked_costs(comparison.rows)
-    by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen}
+    by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen if isinstance(plot, Plot)}
+    if not chosen:
+        by_name = _usual_plots(curves, comparison.curve_metric, costs)
     drawings = []
-    for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric, costs)).items():
+    for name, plot in by_name.items():
         caption = _caption(curves, plot.metric, comparison.to, cost_in_words(plot.cost, networks_of(comparison.runs)))
         caption = " ".join([caption, *how_counted([plot.cost]), *how_timed(comparison.runs, [plot.cost])]) + _not_drawn(
             curves, plot.cost
@@ -162,7 +169,7 @@ def progress_pictures(
     if not chosen:
         drawings += training_plots.pictures(curves, width)
         drawings += _by_graph(comparison, scales, width)
-    return drawings
+    return drawings + slope_plots.pictures(comparison, chosen, width)
 
 
 def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> list[Picture]:
@@ -265,7 +272,7 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], comparison
     if (drawn := size_plots.figure(rows, target)) is not None:
         drawings.append(Picture("agents", drawn, f"{cost} against the number of agents. {points}"))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:
-        caption = f"{cost} against the spectral gap. {points} Power laws are fitted to gaps below {cost_plots.SLOW}."
+        caption = f"{cost} against the spectral gap. {points}"
         caption += not_shown(row.group.where or row.group.label for row in rows if not row.group.gap)
         drawings.append(Picture("gap", drawn, caption))
     elif (drawn := cost_plots.along_gap(rows, looks, target)) is not None:

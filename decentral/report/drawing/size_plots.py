@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -28,11 +28,12 @@ MOST_FAMILIES = 4  # that get their own panels; the heat map shows more
 
 @dataclass(frozen=True)
 class Line:
-    """The rows of one method on one family of graphs, in the order of their size."""
+    """The rows of one method on one family of graphs, in the order of their size. `family` is `setting` in words."""
 
     method: str
     family: str
     rows: list[Row]
+    setting: dict[str, Any]
 
     @property
     def label(self) -> str:
@@ -41,23 +42,26 @@ class Line:
 
 def lines_of(rows: Sequence[Row]) -> list[Line]:
     """The lines of the figure. There are none unless some method ran on several sizes of one family."""
-    rows = [row for row in rows if _agents(row)]
+    rows = [row for row in rows if agents_of(row)]
     following = _following_the_size(rows)
+    lines = lines_along(rows, lambda row, key: (_topology(row), key) in following)
+    return lines if any(len({agents_of(row) for row in line.rows}) > 1 for line in lines) else []
+
+
+def lines_along(rows: Sequence[Row], is_on_axis: Callable[[Row, str], bool]) -> list[Line]:
+    """Join the rows that differ only in the keys on the x-axis."""
     labels = cost_plots.PartialLabels(rows)
-    found: dict[tuple[str, str], list[Row]] = {}
-    for row in sorted(rows, key=_agents):
+    found: dict[tuple[str, str], Line] = {}
+    for row in sorted(rows, key=agents_of):
         settings = row.group.place | row.group.own
-        family = {key: value for key, value in settings.items() if key.partition(".")[0] in SETTING}
-        own = {key: value for key, value in settings.items() if key not in family}
-        family = {key: value for key, value in family.items() if (_topology(row), key) not in following}
-        method = labels.of(row, own)
-        found.setdefault((method, settings_text(family)), []).append(row)
-    lines = [Line(method, family, same) for (method, family), same in found.items()]
-    lines.sort(key=lambda line: min(row.group.position for row in line.rows))
-    return lines if any(len({_agents(row) for row in line.rows}) > 1 for line in lines) else []
+        own = {key: value for key, value in settings.items() if key.partition(".")[0] not in SETTING}
+        setting = {key: value for key, value in settings.items() if key not in own and not is_on_axis(row, key)}
+        method, family = labels.of(row, own), settings_text(setting)
+        found.setdefault((method, family), Line(method, family, [], setting)).rows.append(row)
+    return sorted(found.values(), key=lambda line: min(row.group.position for row in line.rows))
 
 
-def _agents(row: Row) -> int:
+def agents_of(row: Row) -> int:
     """The number of agents at the start, or 0 if it is not known."""
     run = row.group.runs[0]
     return int(run.settings.get("graph.agents") or run.run_record.graph.agents)
@@ -73,7 +77,7 @@ def _following_the_size(rows: Sequence[Row]) -> set[tuple[str, str]]:
     for row in rows:
         for key, value in (row.group.place | row.group.own).items():
             if key == "graph.agents" or key.startswith("graph.params."):
-                values.setdefault((_topology(row), key), set()).add((_agents(row), repr(value)))
+                values.setdefault((_topology(row), key), set()).add((agents_of(row), repr(value)))
     return {
         name
         for name, pairs in values.items()
@@ -81,7 +85,7 @@ def _following_the_size(rows: Sequence[Row]) -> set[tuple[str, str]]:
     }
 
 
-def _looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
+def looks_of_lines(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
     """A method has its color. With several families, dashes and markers tell the family."""
     of_method = looks_of([replace(line.rows[0].group, label=line.method) for line in lines])
     families = list(dict.fromkeys(line.family for line in lines))
@@ -107,27 +111,31 @@ def draw(panel: Axes, lines: Sequence[Line], cost: str, among: Sequence[Line] = 
     A line has a gap where the target was missed. `among` has the lines of all panels that share colors and axes.
     """
     among = among or lines
-    looks, rows = _looks(among), [row for line in among for row in line.rows]
+    looks, rows = looks_of_lines(among), [row for line in among for row in line.rows]
     cost_plots.set_cost_axis(panel, rows, cost)
     handles = []
     for line in lines:
         look = looks[line.label]
         handles += panel.plot(
-            [_agents(row) for row in line.rows], [row.median(cost) or np.nan for row in line.rows], **look
+            [agents_of(row) for row in line.rows], [row.median(cost) or np.nan for row in line.rows], **look
         )
         for row in line.rows:
-            cost_plots.draw_point(panel, _agents(row), row, look | {"label": None}, cost)
-    sizes = sorted({_agents(row) for row in rows})
+            cost_plots.draw_point(panel, agents_of(row), row, look | {"label": None}, cost)
+    set_agents_axis(panel, rows)
+    return [*handles, *cost_plots.arrow_in_legend(panel, rows)]
+
+
+def set_agents_axis(panel: Axes, rows: Sequence[Row]) -> None:
+    sizes = sorted({agents_of(row) for row in rows})
     ticks = sizes[:: -(-len(sizes) // MOST_TICKS)]
     panel.set(xscale="log", xlabel="number of agents")
     panel.set_xticks(ticks, [f"{size:,}" for size in ticks])
     panel.xaxis.set_minor_locator(need("matplotlib.ticker", "a figure").NullLocator())
-    return [*handles, *cost_plots.arrow_in_legend(panel, rows)]
 
 
 def _legend_looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
     """The entries of the legend: the lines, or if that is shorter, the methods' colors and the families' markers."""
-    looks = _looks(lines)
+    looks = looks_of_lines(lines)
     short = {line.method: {"color": looks[line.label]["color"], "linewidth": 4} for line in lines}
     short |= {line.family or "default": looks[line.label] | {"color": "0.3", "markersize": 4} for line in lines}
     if len(short) >= len(looks):
@@ -161,7 +169,7 @@ def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
 def _by_family(lines: Sequence[Line], families: Sequence[str], title: str) -> Figure:
     """The `main_cost` and the rounds against the number of agents, with a column of panels for each family of graphs."""
     methods = [replace(line, family="") for line in lines]
-    looks = _looks(methods)
+    looks = looks_of_lines(methods)
     with styled():
         drawn = blank(PAGE, 4.6 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(2, len(families), sharex="col", sharey="row")

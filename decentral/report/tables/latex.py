@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 import textwrap
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from decentral.errors import ConfigError, unknown
@@ -132,6 +132,17 @@ def tuned_latex(rows: Sequence[Row], width: str | float = "column") -> str:
     room = limit - sum(column.points for column in columns)
     columns.append(Strip(TUNED_HEADINGS[2], [_wrapped(text, room) for text in values]))
     return "\n".join([STYLE, *_tabular(Sheet(columns, [], dict.fromkeys(starts, r"\midrule"), False), [])])
+
+
+def slopes_latex(columns: Mapping[str, Sequence[str]], width: str | float) -> str:
+    """Return a table of fitted slopes, whose columns before "slope" name the lines."""
+    room = 0.22 * points_of(width)
+    strips = [
+        Strip(textwrap.fill(heading, 8), [_wrapped(cell, room) for cell in cells]) for heading, cells in columns.items()
+    ]
+    first = list(columns).index("slope")
+    sheet = Sheet(strips[:first], strips[first:], {0: r"\midrule"}, False)
+    return "\n".join([STYLE, *_tabular(sheet, sheet.numbers)])
 
 
 def _sheets(
