@@ -244,7 +244,7 @@ def test_a_checkpoint_of_0_17_without_positions_resumes(no_search, tmp_path, mon
     method = {"estimator": SAGA}
     with monkeypatch.context() as patch:
         patch.setattr(extrapolation, "_consecutive", lambda agents: None)
-        patch.setattr(extrapolation, "_extrapolate", lambda state, history: None)
+        patch.setattr(extrapolation, "_extrapolate", lambda state, history, hood: None)
         run(tmp_path, method, **FIXED | {"rounds": 14})
     observer = Observer(Mishap())
     resumed = decentral.run(configured(tmp_path, method, **FIXED | {"rounds": 200}), resume=True, watch=observer)
