@@ -89,8 +89,7 @@ def each[P, T](work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
         yield from map(work, parts)
         return
     with ThreadPoolExecutor(threads, initializer=partial(np.seterr, **np.geterr())) as pool:
-        for a in range(0, len(parts), threads):
-            yield from pool.map(work, parts[a : a + threads])
+        yield from pool.map(work, parts, buffersize=threads)
 
 
 def device_of(v: Any) -> Any:

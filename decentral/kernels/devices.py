@@ -239,7 +239,8 @@ class Device:
 
     def buffer(self, nbytes: int, here: bool) -> Array:
         """Allocate a buffer for MPI, on the device if `here` is set, and otherwise in pinned host memory."""
-        return self.empty((nbytes,), np.uint8) if here else _pinned(nbytes)
+        empty = self.empty if here else gpu.cupyx().empty_pinned
+        return empty((nbytes,), np.uint8)
 
     def _raise_deferred(self) -> None:
         refused = self._refused
@@ -329,10 +330,6 @@ def _flags(by_rows: dict[int, Any], v: Array) -> Any:
 
 def _to_pinned(a: Any) -> Array:
     """Start a copy to pinned host memory. It is complete once the stream has been synchronized."""
-    copy = _pinned(a.nbytes).view(a.dtype).reshape(a.shape)
+    copy: Array = gpu.cupyx().empty_pinned(a.shape, a.dtype)
     a.get(out=copy, blocking=False)
     return copy
-
-
-def _pinned(nbytes: int) -> Array:
-    return np.frombuffer(gpu.cupy().cuda.alloc_pinned_memory(max(1, nbytes)), np.uint8, nbytes)

@@ -28,7 +28,7 @@ def stand_in(monkeypatch):
 
     def put(emulator):
         module = strict.Cupy(emulator)
-        monkeypatch.setattr(gpu, "cupy", lambda: module)
+        module.install(monkeypatch)
         monkeypatch.setattr(kernels, "device", None)
         monkeypatch.setattr(kernels, "disabled", False)
         gpu.kernel.cache_clear()

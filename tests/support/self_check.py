@@ -26,7 +26,7 @@ def cupy(emulator, monkeypatch):
 
     def put(faults=None, forced=False):
         module = plain.Cupy(emulator, faults or {})
-        monkeypatch.setattr(gpu, "cupy", lambda: module)
+        module.install(monkeypatch)
         monkeypatch.setattr(kernels, "disabled", forced)
         gpu.kernel.cache_clear()
         return module

@@ -51,6 +51,13 @@ def cupy() -> Any:
     return import_module("cupy")
 
 
+@cache
+def cupyx() -> Any:
+    """Import and return CuPy's extensions."""
+    cupy()
+    return import_module("cupyx")
+
+
 def _provide_cache() -> None:
     """Keep compiled kernels in memory if CuPy cannot write them to its folder, which it creates during its import."""
     folder = os.environ.get("CUPY_CACHE_DIR", os.path.expanduser("~/.cupy/kernel_cache"))

@@ -300,6 +300,15 @@ class Cupy:
             ),
         )
 
+    def install(self, monkeypatch):
+        """Take the place of CuPy and its extensions."""
+        monkeypatch.setattr("decentral.kernels.gpu.cupy", lambda: self)
+        monkeypatch.setattr("decentral.kernels.gpu.cupyx", lambda: self)
+
+    def empty_pinned(self, shape, dtype):
+        size = int(np.prod(shape)) * np.dtype(dtype).itemsize
+        return np.ndarray(shape, dtype, self.cuda.alloc_pinned_memory(size))
+
     def RawModule(self, code, options):
         def function(name):
             return lambda blocks, threads, args: (

@@ -25,7 +25,7 @@ def selected(request, monkeypatch):
     monkeypatch.setattr(kernels, "device", None)
     if request.param == "emulator":
         module = plain.Cupy(request.getfixturevalue("emulator"), {})
-        monkeypatch.setattr(gpu, "cupy", lambda: module)
+        module.install(monkeypatch)
     gpu.kernel.cache_clear()
     try:
         device = choose_unchecked("cuda")

@@ -21,7 +21,7 @@ def run(request, monkeypatch):
     monkeypatch.setattr(kernels, "device", None)
     if request.param == "emulator":
         module = strict.Cupy(request.getfixturevalue("emulator"))
-        monkeypatch.setattr(gpu, "cupy", lambda: module)
+        module.install(monkeypatch)
     gpu.kernel.cache_clear()
     try:
         device = choose_unchecked("cuda")

@@ -29,7 +29,7 @@ def used(emulator, monkeypatch, tmp_path):
             print(os.getpid(), device.number if opened_by[0] == os.getpid() else "forked", file=file)
         return device
 
-    monkeypatch.setattr(gpu, "cupy", lambda: module)
+    module.install(monkeypatch)
     monkeypatch.setattr(kernels, "device", None)
     monkeypatch.setattr(kernels, "disabled", False)
     monkeypatch.setattr(devices, "choose", noting)

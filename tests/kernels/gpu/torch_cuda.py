@@ -156,7 +156,7 @@ class Reusable:
 def installed(cupy):
     """Provide a GPU within the block, with `cupy` in the place of CuPy, and yield its `Cuda`."""
     with pytest.MonkeyPatch.context() as patch, cuda_tensors.labelled():
-        patch.setattr(gpu, "cupy", lambda: cupy)
+        cupy.install(patch)
         patch.setattr(kernels, "device", None)
         patch.setattr(kernels, "disabled", False)
         patch.setattr("decentral.transport.progress.Progress.is_running", False)
