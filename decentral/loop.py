@@ -28,7 +28,7 @@ from decentral.algorithms.abilities import (
     follow_step,
     nonsmooth_of,
 )
-from decentral.algorithms.base import compressor_of, open_choices, with_defaults, with_formulas
+from decentral.algorithms.base import compressor_of, open_choices, require_algorithm, with_formulas
 from decentral.algorithms.checks import is_asynchronous
 from decentral.algorithms.choice import Choice
 from decentral.algorithms.run_length import UNLIMITED
@@ -103,6 +103,7 @@ class Setup:
     choice: Choice = field(init=False, default_factory=Choice)
 
     def __post_init__(self) -> None:
+        require_algorithm(self.method)
         if self.problem is None:
             object.__setattr__(self, "problem", self.oracle.problem)
         if self.start is None:
@@ -110,7 +111,7 @@ class Setup:
         if self.facts is not None:
             method: Any = self.method
             tuned = with_formulas(replace(method, **open_choices(method)), self.facts)
-            object.__setattr__(self, "method", with_defaults(tuned))
+            object.__setattr__(self, "method", tuned)
             object.__setattr__(self, "warnings", list(self.method.check(self.facts)))
 
     def amended(self, **fields: Any) -> Setup:

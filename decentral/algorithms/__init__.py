@@ -9,7 +9,7 @@ import dataclasses
 from typing import Any
 
 from decentral.algorithms import reserved
-from decentral.algorithms.base import with_defaults
+from decentral.algorithms.base import Algorithm
 from decentral.compressors import build as build_compressor
 from decentral.errors import ConfigError
 from decentral.registry import Registry, construct
@@ -65,7 +65,7 @@ _REGISTRY = Registry("algorithm", "algorithm.name", {
     "ef21": "ef_bv:EF21",
     "diana": "ef_bv:DIANA",
     "no-communication": "isolated:NoCommunication",
-}, parts=("tuned", "check", "init", "round"))  # fmt: skip
+}, base=Algorithm)  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
 
 
@@ -73,7 +73,7 @@ def load(name: str) -> Any:
     """Return the class of a method, given a registered name, "package.module:Class" or "file.py:Class". Raises ConfigError."""
     kind = _REGISTRY.load(name)
     reserved.refuse_clashes(kind)
-    return with_defaults(kind)
+    return kind
 
 
 def build(table: dict[str, Any]) -> Any:

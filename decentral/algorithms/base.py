@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from abc import abstractmethod
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
 from inspect import cleandoc
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, cast
@@ -109,9 +108,6 @@ class Algorithm(Protocol):
     - ``parts`` divides the model, if the method has `divides_model`.
 
     A subclass of a built-in method inherits all but its `name` and `label`. If it changes nothing, it has the same bits.
-
-    A dataclass that does not derive from `Algorithm` is also accepted if it implements `tuned`, `check`, `init` and
-    `round`. It gets the same defaults for the class attributes.
 
     One call handles all n agents of this rank. Each has a model of d parameters, which is one row of an array.
     """
@@ -336,60 +332,16 @@ class Algorithm(Protocol):
         """
 
 
-OPTIONAL = (
-    "optimizer_rule", "rescale", "check_mixing", "ceilings", "dual_step_excess", "dual_speed", "needs_slow_reference",
-    "over_relaxed_values", "restart_fallback", "check_chosen_values", "unused_keys", "for_failing_edges",
-    "safe_mixing_step",
-)  # fmt: skip
-"""The methods of `Algorithm` that any class gets, like its attributes."""
-
-
-class _Default:
-    """A default of `Algorithm` on another class. A `__getattr__` of that class, as in a wrapper, takes precedence."""
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self.name = name
-
-    def __get__(self, instance: Any, owner: type) -> Any:
-        with suppress(AttributeError):
-            return instance.__getattr__(self.name)
-        if self.name in ("name", "label"):
-            return owner.__name__
-        default = getattr(Algorithm, self.name)
-        return default.__get__(instance, owner) if self.name in OPTIONAL else default
-
-
 def with_defaults(method: Any) -> Any:
-    """Return a method, or its class, with all class attributes of `Algorithm`.
-
-    One that has them is returned as it is. Any other class is left unmodified and gets a subclass with the same name
-    and fields, whose instances compare equal to its own; an instance is copied into that subclass.
-    """
-    kind: Any = method if isinstance(method, type) else type(method)
-    missing = {name: _Default() for name in (*Algorithm.__annotations__, *OPTIONAL) if not hasattr(kind, name)}
-    if not missing:
-        return method
-    members = {
-        "__module__": kind.__module__,
-        "__qualname__": kind.__qualname__,
-        "__doc__": kind.__doc__,
-        "__eq__": lambda self, other: self is other or _copy_as(kind, self) == other,
-        "__hash__": kind.__hash__,
-        "__reduce__": lambda self: (with_defaults, (_copy_as(kind, self),)),
-    }
-    if hasattr(kind, "tuned"):  # it may construct the user's class by name
-        members["tuned"] = lambda self, *args, **kwargs: with_defaults(kind.tuned(self, *args, **kwargs))
-    subclass = type(kind.__name__, (kind,), members | missing)
-    return subclass if method is kind else _copy_as(subclass, method)
+    """Return the method. Pickles from before 0.20.0 call this for a class that did not derive from `Algorithm`."""
+    return method
 
 
-def _copy_as(kind: Any, method: Any) -> Any:
-    """A shallow copy of an object, as an instance of `kind`."""
-    copy, state = kind.__new__(kind), object.__getstate__(method)
-    for values in state if isinstance(state, tuple) else (state,):  # its __dict__ and its slots
-        for name, value in (values or {}).items():
-            object.__setattr__(copy, name, value)
-    return copy
+def require_algorithm(method: Any) -> None:
+    """Raise ConfigError unless this is a subclass of `Algorithm`, or an instance of one."""
+    kind = method if isinstance(method, type) else type(method)
+    if Algorithm not in kind.__mro__:
+        raise ConfigError(f"{kind.__name__} does not derive from decentral.algorithms.Algorithm")
 
 
 def compressor_of(method: Any) -> Compressor:
@@ -526,7 +478,7 @@ def scaled(factor: float, t: Agents) -> Agents:
 
 def open_choices(method: Any) -> dict[str, Any]:
     """The fields among the `auto_choices` of a method that are "auto", with their defaults. A search range takes precedence."""
-    names = [name for name in with_defaults(method).auto_choices if name not in open_ranges(method)]
+    names = [name for name in method.auto_choices if name not in open_ranges(method)]
     return {name: getattr(type(method), name) for name in names if is_auto(method, name)}
 
 

@@ -5,11 +5,16 @@ from __future__ import annotations
 from dataclasses import fields
 from typing import Any
 
-from decentral.algorithms.base import OPTIONAL, Algorithm
+from decentral.algorithms.base import Algorithm
 from decentral.errors import ConfigError
 
 METHODS = ("init", "round", "tuned", "check", "check_mixing", "optimizer_rule")
 """The members that runs need, and that no parameter can stand for."""
+OPTIONAL = (
+    "rescale", "ceilings", "dual_step_excess", "dual_speed", "needs_slow_reference", "over_relaxed_values",
+    "restart_fallback", "check_chosen_values", "unused_keys", "for_failing_edges", "safe_mixing_step",
+)  # fmt: skip
+"""The other methods of `Algorithm`."""
 NO_NUMBERS = ("name", "cite", "auto_choices", "search_ranges")
 """The members for which a number breaks a run. Other clashes get only a warning, since programs have run with them."""
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from decentral.algorithms.amplifiers import STEP
-from decentral.algorithms.base import Algorithm, open_choices, with_defaults
+from decentral.algorithms.base import Algorithm, open_choices
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.autotune import measured_error, progress
@@ -115,4 +115,4 @@ def by_formulas(method: Method, facts: Facts, ranks: Ranks, dtype: str) -> tuple
     warnings = theory_warnings(method, tuned, facts)
     if defaults:
         warnings.append(ignored_auto(defaults, "no trials can run on your own loop"))
-    return with_defaults(tuned), warnings
+    return tuned, warnings

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from decentral import algorithms, compressors
-from decentral.algorithms.base import Algorithm, compressor_of, with_defaults
+from decentral.algorithms.base import compressor_of, require_algorithm
 from decentral.algorithms.checks import declared
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.schedule import Schedule
@@ -189,7 +189,7 @@ class Case:
     def __init__(
         self, method: Any = None, dtype: str = "float64", d: int = 4, seed: int = 3, order: Sequence[int] = range(6)
     ):
-        tree, self.public = getattr(method, "trees", False), with_defaults(method or Algorithm).public
+        tree, self.public = getattr(method, "trees", False), getattr(method, "public", False)
         edges = np.array([(0, 1), (1, 2), (2, 3), (3, 4), (4, 5), (0, 5), (0, 2), (2, 5)][: 5 if tree else None])
         place = np.argsort(order)  # agent i of the unpermuted case is agent place[i]
         u, v = place[edges].T
@@ -240,7 +240,7 @@ class Case:
         Returns:
             The `Setup` to pass to `decentral.loop.rounds`.
         """
-        common = with_defaults(algorithm).common
+        common = algorithm.common
         start = np.repeat(self.x0.mean(axis=0, keepdims=True), 6, axis=0) if common else self.x0
         return Setup(
             algorithm, hood, Oracle(self.problem(hood.agents), Full(), hood.agents, self.seed), start[hood.agents]
@@ -307,7 +307,7 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
         found.append("the class is not a dataclass: add @dataclass and declare its configuration keys as fields")
     if not found:
         case = Case(method)
-        tuned = with_defaults(method.tuned(case.facts()))
+        tuned = method.tuned(case.facts())
         found = broken(
             (_state, _deterministic, _layouts, _overlap, _resumes, _renumbering, _single_precision), tuned, case, rounds
         )
@@ -320,11 +320,12 @@ def method_from(algorithm: Any, parameters: dict[str, Any]) -> Any:
     """Build a method from the arguments of `check_algorithm`."""
     if isinstance(algorithm, str):
         return algorithms.build({"name": algorithm, **parameters})
+    require_algorithm(algorithm)
     if isinstance(parameters.get("compressor"), dict):
         parameters["compressor"] = compressors.build(parameters["compressor"])
     if isinstance(algorithm, type):
-        return with_defaults(algorithm)(**parameters)
-    return with_defaults(dataclasses.replace(algorithm, **parameters) if parameters else algorithm)
+        return algorithm(**parameters)
+    return dataclasses.replace(algorithm, **parameters) if parameters else algorithm
 
 
 def _arrays(state: Any) -> dict[str, Array]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.base import local_steps_of, with_defaults
+from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.extrapolation import SUM_BYTES
 from decentral.algorithms.parts import parts_of
 from decentral.estimators.site_batches import each_agent
@@ -85,7 +85,7 @@ class Trial:
 
 def try_rounds(setup: Setup) -> Trial:
     """Compute rounds until each part of the model has been sent. COLLECTIVE."""
-    method = with_defaults(_typical(setup.method))
+    method = _typical(setup.method)
     hood = setup.hood
 
     def counters() -> Array:

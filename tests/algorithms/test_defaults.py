@@ -1,11 +1,10 @@
-"""Methods that do not derive from `Algorithm` get its defaults, and keep their class, results and run folder."""
+"""Methods derive from `Algorithm`, and keep their run folders."""
 
 from __future__ import annotations
 
 import pickle
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
@@ -14,14 +13,14 @@ import decentral
 from decentral import algorithms
 from decentral.algorithms.base import PLAIN, Algorithm, compressor_of, is_auto, local_steps_of, with_defaults
 from decentral.algorithms.d_psgd import DPSGD
-from decentral.algorithms.fed_avg import FedAvg
+from decentral.errors import ConfigError
 from decentral.testing import Case, check_algorithm
 from tests.algorithms import own_methods
 from tests.algorithms.own_methods import Duck
 
 pytestmark = pytest.mark.core
 
-DIGESTS = {"Duck": "42ec0ebb", "Child": "c2b04990", "Derived": "f8604437"}
+DIGESTS = {"Child": "c2b04990", "Derived": "f8604437"}
 """As computed by the release in which no built-in method derived from `Algorithm`. They cover the file's content."""
 
 
@@ -34,7 +33,7 @@ def configured(name: str, out: Path) -> decentral.Experiment:
 @pytest.mark.parametrize("name", algorithms.NAMES)
 def test_built_in_methods_derive_from_algorithm(name: str) -> None:
     kind = algorithms.load(name)
-    assert Algorithm in kind.__mro__ and with_defaults(kind) is kind and kind.name == name
+    assert Algorithm in kind.__mro__ and kind.name == name
     assert not {f.name for f in fields(kind)} & Algorithm.__annotations__.keys()
 
 
@@ -46,42 +45,23 @@ def test_a_method_from_a_file_runs_in_the_same_folder(name: str, tmp_path: Path)
     assert decentral.run(experiment).status == "finished"
 
 
-def test_the_users_class_is_not_modified() -> None:
-    method = with_defaults(Duck(0.1))
-    assert Duck.__bases__ == (object,) and {name for name in Algorithm.__annotations__ if hasattr(Duck, name)} == {
-        "floor"
-    }
-    assert (method.name, method.label, method.vectors, method.common) == ("Duck", "Duck", 1, False)
-    assert method.floor == Duck.floor and isinstance(method, Duck) and repr(method) == repr(Duck(0.1))
-    assert method == Duck(0.1) == with_defaults(Duck(0.1)) == method != Duck(0.2) and hash(method) == hash(Duck(0.1))
-    for copy in (pickle.loads(pickle.dumps(method)), replace(method), method.tuned(Case().facts())):
-        assert copy == method and copy.cite == ()
+def test_a_class_without_the_base_is_refused_everywhere(tmp_path: Path) -> None:
+    case = Case()
+    for use in (
+        lambda: decentral.run(configured("Duck", tmp_path)),
+        lambda: check_algorithm(Duck),
+        lambda: decentral.Setup(Duck(0.1), case.alone(), None),
+    ):
+        with pytest.raises(ConfigError, match="Duck does not derive from decentral.algorithms.Algorithm"):
+            use()
 
 
-@pytest.mark.parametrize("method", [Duck, Duck(), f"{own_methods.__file__}:Duck"])
-def test_check_algorithm_accepts_it(method: Any) -> None:
-    check_algorithm(method)
+def test_its_pickle_of_an_earlier_release_opens() -> None:
+    class Stored:
+        def __reduce__(self):
+            return with_defaults, (Duck(0.1),)
 
-
-def test_a_setup_accepts_it() -> None:
-    case, duck = Case(Duck), Duck(0.1)
-    setup = case.setup(duck, case.alone())
-    assert setup.method is duck
-    *_, (_, state) = decentral.rounds(setup, 5)
-    np.testing.assert_array_equal(state.x, case.run(DPSGD(0.1), case.alone(), 5).x)
-    tuned = replace(setup, method=Duck(), facts=case.facts()).method
-    assert tuned == Duck(0.1 / case.facts().L) and not tuned.changing
-
-
-def test_a_wrapper_keeps_what_it_forwards() -> None:
-    @dataclass(frozen=True, slots=True)
-    class Wrapper:
-        inner: Any
-
-        def __getattr__(self, name: str) -> Any:
-            return getattr(self.inner, name)
-
-    assert with_defaults(Wrapper(FedAvg())).common and not with_defaults(Wrapper(Duck())).common
+    assert pickle.loads(pickle.dumps(Stored())) == Duck(0.1)
 
 
 def test_optional_fields() -> None:

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from decentral import experiment, kernels
-from decentral.algorithms.base import PLAIN
+from decentral.algorithms.base import PLAIN, Algorithm
 from decentral.autotune import compression, round_times
 from decentral.compressors import Auto, build
 from decentral.errors import ConfigError
@@ -116,7 +116,7 @@ def test_ties_go_to_the_candidate_with_the_fewest_bytes() -> None:
 
 
 @dataclass(frozen=True)
-class Descent:
+class Descent(Algorithm):
     """Local gradient descent on f_i = ‖x − c_i‖²/2. Each round multiplies ‖∇F(x̄)‖² by (1 − step)²."""
 
     step: float
