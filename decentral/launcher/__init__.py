@@ -151,6 +151,14 @@ def survivable(variables: Mapping[str, str] = os.environ) -> bool:
     return variables.get("OMPI_MCA_mpi_ft_enable", "0") not in ("0", "false", "no")
 
 
+def protect_workers() -> None:
+    """Keep the workers that Python's fork server starts from ending at a SIGTERM, while this process saves."""
+    import multiprocessing
+
+    if sys.platform == "linux":
+        multiprocessing.set_forkserver_preload(["__main__", "decentral.launcher.fork_server"])
+
+
 def _number(names: str, variables: Mapping[str, str] = os.environ) -> int | None:
     return next((int(variables[name]) for name in names.split() if variables.get(name, "").isdecimal()), None)
 
@@ -204,6 +212,12 @@ def refuse_worker() -> None:
         raise ConfigError(
             f"this is a worker process of rank {launched_rank()}, and only the ranks themselves can train together: "
             "leave n_jobs unset in the function that started it, or make the call outside the pool of processes"
+        )
+    if getattr(sys.modules.get("__mp_main__"), "__name__", "") == "__mp_main__":
+        refuse(
+            f"Python has imported the script again to start the workers of rank {launched_rank()}, as for a DataLoader "
+            'with num_workers: move its code into a function, and call that under `if __name__ == "__main__":`',
+            reports=True,
         )
     if _descends_from_rank(os.getpid()):
         raise ConfigError(
