@@ -1,6 +1,7 @@
 """The changes that `join` makes to PyTorch: they are checked, spare other models, and end with the last training."""
 
 import gc
+import inspect
 
 import pytest
 
@@ -86,3 +87,27 @@ def test_other_models_compile_as_a_whole_and_a_joined_one_still_clips_the_mean()
         assert compiled_norm(model, fullgraph=True) == 1 + RANK
     finally:
         torch.compiler.reset()
+
+
+@pytest.mark.parametrize("name", patches.CLIPPING)
+def test_a_replacement_takes_all_arguments_of_pytorchs_function(name):
+    """The first argument has become a list. An older PyTorch may lack the last ones."""
+    _, *theirs = inspect.signature(getattr(nn.utils, name)).parameters.values()
+    _, _, _, *ours = inspect.signature(patches.CLIPPING[name]).parameters.values()
+    assert [(p.name, p.kind, p.default) for p in ours[: len(theirs)]] == [(p.name, p.kind, p.default) for p in theirs]
+
+
+@pytest.mark.mpi
+def test_bfloat16_gradients_are_clipped_by_a_wider_norm():
+    """From the second step on, `get_total_norm` itself returns the norm of the mean gradient."""
+    model = nn.ParameterList([torch.zeros(8, dtype=torch.bfloat16)])
+    optimizer, peers = joined(model)
+    with peers:
+        for _ in range(2):
+            model[0].grad = (1.0 + RANK) * torch.eye(1, 8, dtype=torch.bfloat16)[0]
+            norm = nn.utils.get_total_norm([model[0].grad], dtype=torch.float64)
+            nn.utils.clip_grads_with_norm_(model.parameters(), 0.5, norm)
+            assert norm.dtype == torch.float64
+            assert norm.item() == pytest.approx((RANKS + 1) / 2)
+            assert model[0].grad[0].item() == pytest.approx((1 + RANK) / (RANKS + 1), rel=0.01)
+            optimizer.step()

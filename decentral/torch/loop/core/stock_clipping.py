@@ -149,6 +149,7 @@ def get_total_norm(
     norm_type: float = 2.0,
     error_if_nonfinite: bool = False,
     foreach: bool | None = None,
+    dtype: torch.dtype | None = None,
 ) -> Tensor:
     """Return the norm of the mean gradient, if the script is known to clip by it. Otherwise one rank may be logging alone."""
     for training in trainings:
@@ -156,8 +157,10 @@ def get_total_norm(
         for known in training.clipping.two_call_lists if float(norm_type) == 2 and given else ():
             parameters = [p for p in known.values() if p.grad is not None]
             if {id(p.grad) for p in parameters} == set(map(id, given)):
-                return _checked(_clip(training, parameters, math.inf), error_if_nonfinite)
-    return real(given, norm_type, error_if_nonfinite, foreach)
+                return _checked(_clip(training, parameters, math.inf), error_if_nonfinite).to(dtype)
+    if dtype is None:  # An older PyTorch lacks this argument.
+        return real(given, norm_type, error_if_nonfinite, foreach)
+    return real(given, norm_type, error_if_nonfinite, foreach, dtype)
 
 
 def clip_grads_with_norm(
