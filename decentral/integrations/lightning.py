@@ -8,6 +8,7 @@ given to `decentral.torch.join`.
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -49,7 +50,7 @@ log = logs.Logger(__name__, stderr=True)
 PACKAGES = ("lightning.pytorch", "pytorch_lightning")
 """Lightning is distributed under these two package names. Each accepts only subclasses of its own classes."""
 PASSED_ON = ("accelerator", "parallel_devices", "checkpoint_io", "precision_plugin")
-IGNORED = ("find_unused_parameters", "static_graph", "gradient_as_bucket_view", "bucket_cap_mb", "broadcast_buffers")
+REFUSED_OF_DDP = ("process_group", "device_mesh", "mixed_precision")  # The other options of DDP are ignored.
 REFUSED = ("ddp_comm_state", "ddp_comm_hook", "ddp_comm_wrapper", "model_averaging_period", "cluster_environment")
 """What `DecentralStrategy` does with the arguments of `DDPStrategy`."""
 NO_WEIGHTS = ("optimizer_states", "lr_schedulers", "loops", "hyper_parameters")
@@ -387,9 +388,9 @@ _register()
 
 def _pop_ddp_arguments(keys: dict[str, Any]) -> dict[str, Any]:
     """Remove the arguments of `DDPStrategy` from those for `join`, and return the ones that still apply."""
-    for name in IGNORED:
+    refused = [name for name in (*REFUSED, *REFUSED_OF_DDP) if keys.pop(name, None) is not None]
+    for name in inspect.signature(torch.nn.parallel.DistributedDataParallel).parameters:
         keys.pop(name, None)
-    refused = [name for name in REFUSED if keys.pop(name, None) is not None]
     if keys.pop("start_method", "popen") != "popen":
         refused.append("start_method")
     if refused:

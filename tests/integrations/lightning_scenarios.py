@@ -254,7 +254,8 @@ def ported_from_ddp():
         on_validation_epoch_end=lambda trainer, module: module.threshold.fill_(7),
     )
     checkpoint = Exporting("ported", "last")
-    strategy = DecentralStrategy(find_unused_parameters=True, static_graph=False, timeout=timedelta(minutes=9))
+    of_ddp = {"find_unused_parameters": True, "forward_sync_buffers": False, "init_sync": True}
+    strategy = DecentralStrategy(**of_ddp, timeout=timedelta(minutes=9))
     record("ported", fit(calibrate, checkpoint, strategy=strategy, max_epochs=1), exported=checkpoint.exported)
 
 
