@@ -2,11 +2,12 @@
 
 import sys
 from copy import deepcopy
+from types import SimpleNamespace
 
 import pytest
 
 import decentral
-from tests.torch.models import RANK, RANKS, batch, duals, nn, row, seeded, torch
+from tests.torch.models import RANK, RANKS, batch, duals, nn, row, seeded, torch, train
 
 
 class ScalarReads(torch.overrides.TorchFunctionMode):
@@ -142,3 +143,53 @@ def test_a_state_without_duals_for_muon_resumes_and_gets_them(shared, monkeypatc
     assert torch.equal(saved, resumed)
     _, after = train_muon_and_adamw(shared, 8)
     assert after["0.weight", "joined"].any()
+
+
+@pytest.mark.parametrize("shape", [(4, 64), (64, 4)], ids=str)
+@pytest.mark.parametrize("adjustment", [None, "match_rms_adamw", "spectral_unclamped"])
+def test_the_gain_of_muon_follows_the_length_of_its_step(adjustment, shape):
+    """Five Newton-Schulz steps leave the singular values between 0.68 and 1.2."""
+    from decentral.torch.loop.optimizer.muon import MuonRule
+
+    model = nn.ParameterList([torch.zeros(shape)])
+    muon = torch.optim.Muon(model.parameters(), lr=1.0, adjust_lr_fn=adjustment)
+    model[0].grad = batch(0, shape)
+    muon.step()
+    handle = SimpleNamespace(optimizer=muon, group_of=lambda _: muon.param_groups[0])
+    moments = MuonRule().moments(handle, model[0])
+    assert 0.68 < moments.scale * model[0].square().mean().sqrt() < 1.2
+
+
+class WithMasterWeights(torch.optim.Optimizer):
+    def __init__(self, parameters):
+        super().__init__(parameters, {"lr": 1e-3})
+
+    @torch.no_grad()
+    def step(self):
+        for p in self.param_groups[0]["params"]:
+            master = self.state[p].setdefault("master", p.float())
+            p.copy_(master.add_(p.grad, alpha=-1e-3))
+
+
+def resume_and_train(folder, end, optimizer_type, dtype):
+    """Return the optimizer's state for the first parameter."""
+    model = seeded().to(dtype)
+    optimizer = optimizer_type(model.parameters())
+    with decentral.torch.join(model, optimizer, exchange="mean") as peers:
+        train(model, optimizer, end, begin=peers.resume(folder, optimizer))
+        peers.save(folder, optimizer, done=end)
+    return optimizer.state[model[0].weight]
+
+
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16], ids=str)
+def test_float32_state_beside_16_bit_weights_resumes_with_the_same_bits(dtype, tmp_path):
+    whole = resume_and_train(tmp_path / "whole", 4, WithMasterWeights, dtype)
+    resume_and_train(tmp_path / "halves", 2, WithMasterWeights, dtype)
+    halves = resume_and_train(tmp_path / "halves", 4, WithMasterWeights, dtype)
+    torch.testing.assert_close(halves, whole, rtol=0, atol=0)
+
+
+def test_the_moments_follow_a_model_that_resumes_in_another_type(tmp_path):
+    resume_and_train(tmp_path, 2, torch.optim.AdamW, torch.float32)
+    state = resume_and_train(tmp_path, 4, torch.optim.AdamW, torch.bfloat16)
+    assert state["exp_avg"].dtype == torch.bfloat16 and state["step"] == 4

@@ -12,8 +12,10 @@ weak directions of M.
 
 from __future__ import annotations
 
+import inspect
 import math
 from contextlib import AbstractContextManager, nullcontext
+from functools import cache
 from typing import Any
 
 import torch
@@ -43,9 +45,7 @@ class MuonRule(Rule):
         state = handle.optimizer.state.get(p) or {}
         if "momentum_buffer" not in state:
             return Moments()
-        scale = math.sqrt(p.shape[1])  # 1/u
-        if handle.group_of(p)["adjust_lr_fn"] == "match_rms_adamw":
-            scale = 5.0
+        scale = math.sqrt(max(p.shape)) / _adjustment(p.shape, handle.group_of(p)["adjust_lr_fn"])  # 1/u
         return Moments(state["momentum_buffer"], 1.0, None, scale)
 
     def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
@@ -79,6 +79,19 @@ class MuonRule(Rule):
             square = _mean_squares(m)
         signal = torch.maximum(square - noise, LEAST_SIGNAL * square)
         out.copy_(dual.factor * moments.scale * torch.minimum(signal, limit).sqrt())
+
+
+@cache
+@torch.no_grad()
+def _adjustment(shape: torch.Size, adjust_lr_fn: str | None) -> float:
+    """Return the factor by which PyTorch multiplies the learning rate of a matrix, from one step on a unit gradient."""
+    probe = torch.zeros(shape, dtype=torch.float32, device="cpu")
+    probe.grad = torch.zeros_like(probe)
+    probe.grad[0, 0] = -1
+    muon = torch.optim.Muon([probe], lr=1.0, momentum=0.0, ns_steps=0, adjust_lr_fn=adjust_lr_fn)
+    step_without_hooks = inspect.unwrap(torch.optim.Muon.step)
+    step_without_hooks(muon)
+    return probe[0, 0].item()
 
 
 def _piece(one: Exchanged, t: torch.Tensor, span: Span, write: bool = False) -> AbstractContextManager[torch.Tensor]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from copy import deepcopy
 from itertools import count
 from pathlib import Path
@@ -249,7 +249,8 @@ class Resumption:
             if isinstance(other, torch.optim.Optimizer):  # `unwrapped` would also find the optimizer of a scheduler.
                 _free_state(optimizers.unwrapped(other))
             if k not in skipped:
-                other.load_state_dict(states[k])
+                with _keeping_types(content, self.training):
+                    other.load_state_dict(states[k])
 
     def _load_random(self, own: Content) -> None:
         if (
@@ -286,6 +287,18 @@ def _without_method(content: Content | None) -> Content | None:
     if content is None:
         return None
     return content | {"peers": content["peers"] | {"duals": {}, "engine": None, "shadow": None}}
+
+
+def _keeping_types(content: Content, training: Training) -> AbstractContextManager[None]:
+    """Return a context in which an optimizer keeps the types of a saved state, unless those of the model have changed.
+
+    By default PyTorch casts the state to the type of its parameter, which rounds float32 beside 16-bit weights.
+    """
+    if not hasattr(torch.optim, "preserve_state_dtype_on_load"):
+        return nullcontext()
+    named = training.parameters.named
+    has_same_types = all(named[name].dtype == t.dtype for name, t in content["peers"]["parameters"].items())
+    return torch.optim.preserve_state_dtype_on_load(has_same_types)
 
 
 def _free_state(optimizer: Any) -> None:
