@@ -8,7 +8,6 @@ import torch
 
 from decentral.experiment.graphs import topologies
 from decentral.graph import mixing
-from decentral.torch.loop.checks.uneven_ranks import UnevenRanks
 from decentral.torch.loop.core.saves import Saves
 from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.optimizer.correction import Correction
@@ -156,7 +155,7 @@ class SimulatedTraining(Training):
         self.shadow = Inert(holds_trained_weights=lambda: True)
         self.monitor = self.regrouping = self.overlap = self.reloads = self.outsiders = self.clipping = Inert()
         self.ending = Inert(edits=Inert())
-        self.uneven = UnevenRanks(job.ranks, self.warning)
+        self.allows_uneven = True
         self.on_close = []
         self.options = SimpleNamespace(has_optimizer=True)
         self.correction = Correction()

@@ -166,7 +166,7 @@ def test_a_rank_may_skip_a_step_alone_or_beside_one_that_has_finished():
 def test_ranks_may_make_different_numbers_of_steps(keys):
     """Rank 0 waits so long that it leaves the team, and returns for the second epoch."""
     model = nn.ParameterList([torch.ones(1)])
-    optimizer, peers = begin(model, **keys)
+    optimizer, peers = begin(model, allow_uneven=True, **keys)
     with peers:
         for _ in range(2):
             for step in range(50 if RANK else 5):

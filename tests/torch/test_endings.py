@@ -1,6 +1,5 @@
 """What `close` leaves after edits on some ranks and after unequal numbers of steps, and what it says."""
 
-from contextlib import nullcontext
 from copy import deepcopy
 
 import pytest
@@ -8,11 +7,12 @@ import pytest
 import decentral
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
+from tests.all_cases import covering
 from tests.torch.models import RANK, RANKS, joined, nn, row, seeded, spread, torch, train
 
 pytestmark = pytest.mark.mpi
 METHODS = {
-    "pairs": {},
+    "pairs": {"algorithm": "pairs"},
     "overlap": {"algorithm": "primal-dual", "overlap": True},
     "mean": {"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "exchange": "mean", "parts": 6, "delay": 2},
 }
@@ -109,12 +109,15 @@ def at_the_end_of_a_block(peers):
 ENDINGS = [decentral.torch.Peers.close, decentral.torch.Peers.average, in_averaged, at_the_end_of_a_block]
 
 
-@pytest.mark.parametrize("end", ENDINGS)
-def test_a_rank_that_stops_in_the_first_steps_is_refused_early(begun, end, shared):
+OTHER_CALLS = [lambda peers: peers.mean(0), lambda peers: peers.state_dict(), lambda peers: peers.close(average=False)]
+
+
+@pytest.mark.parametrize(("begun", "call"), covering(METHODS, ENDINGS + OTHER_CALLS), indirect=["begun"])
+def test_a_rank_that_stops_is_refused_in_any_call_and_the_training_stays_open(begun, call, shared):
     model, optimizer, peers = begun
-    with pytest.raises(ConfigError, match=r"rank 0 stopped after 5 steps.*allow_uneven=True"):
+    with pytest.raises(ConfigError, match=r"rank 0 has waited .* after 5 of its own.*allow_uneven=True"):
         train(model, optimizer, 500 if RANK else 5)
-        end(peers)
+        call(peers)
     assert peers.steps < 60
     peers.save(shared, optimizer, done=1)
     assert peers.resume(shared, optimizer) == 1
@@ -123,33 +126,46 @@ def test_a_rank_that_stops_in_the_first_steps_is_refused_early(begun, end, share
     assert spread(model) < 1e-12
 
 
-@pytest.mark.parametrize(("end", "steps"), [*zip(ENDINGS, [32, 40, 32, 32], strict=True), (ENDINGS[0], 31)])
-def test_a_later_stop_costs_no_training(end, steps, capfd):
-    model = seeded()
-    optimizer = torch.optim.AdamW(model.parameters(), 0.01)
-    with decentral.torch.join(model, optimizer, exchange="mean", timeout=30) as peers:
-        with pytest.raises(ConfigError, match="after 31 steps") if steps == 31 else nullcontext():
-            train(model, optimizer, steps + 100 * (RANK > 0))
-            end(peers)
-        if steps == 31:
-            peers.close(average=False)
-            return
-    assert peers.steps == steps + 100 and spread(model) < 1e-12
-    assert ["rank 0 made none of the last 100 steps" in line for line in warnings(capfd)] == [True] * (RANK == 0)
-
-
-@pytest.mark.parametrize("keys", [{"exchange": "mean"}, {}], ids=str)
-def test_a_rank_with_a_third_fewer_batches_is_not_forgotten(keys, capfd):
-    """Each rank has an optimum of its own. Without rank 0, the others would end at least 0.5 higher."""
+def pull_toward_own_optimum(steps, keys, clips=False):
+    """Return the mean weight. Without rank 0, the others would end at least 0.5 higher."""
     model = nn.ParameterList([torch.zeros(512)])
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
-    with decentral.torch.join(model, optimizer, timeout=30, **keys):
-        for _ in range(150 if RANK else 100):
-            optimizer.zero_grad()
-            (model[0] - RANK).square().sum().div(2).backward()
-            optimizer.step()
-    assert row(model).numpy() == pytest.approx((RANKS - 1) / 2, abs=0.05)
+    with decentral.torch.join(model, optimizer, timeout=30, **keys) as peers:
+        try:
+            for _ in range(steps):
+                optimizer.zero_grad()
+                (model[0] - RANK).square().sum().div(2).backward()
+                if clips:
+                    nn.utils.clip_grad_norm_(model.parameters(), 1e9)
+                optimizer.step()
+            peers.close()
+        finally:
+            peers.close(average=False)
+    return row(model).numpy()
+
+
+@pytest.mark.parametrize(
+    ("keys", "steps", "longest_wait"),
+    [({"exchange": "mean"}, 60, 60), ({"algorithm": "pairs"}, 160, 40), ({"algorithm": "pairs"}, 80, 32)],
+    ids=str,
+)
+def test_a_rank_with_fewer_batches_is_remembered_or_refused(keys, steps, longest_wait, capfd):
+    weights = pull_toward_own_optimum(steps + longest_wait * (RANK > 0), keys)
+    assert weights == pytest.approx((RANKS - 1) / 2, abs=0.05)
     assert not warnings(capfd)
+    with pytest.raises(ConfigError, match=f"after {steps} of its own"):  # The news takes a few steps to reach all.
+        pull_toward_own_optimum(steps + (longest_wait + RANKS + 4) * (RANK > 0), keys)
+
+
+def test_ranks_that_wait_for_the_norm_in_each_step_are_refused_too():
+    with pytest.raises(ConfigError, match="after 5 of its own"):
+        pull_toward_own_optimum(60 if RANK else 5, {"algorithm": "pairs"}, clips=True)
+
+
+@pytest.mark.parametrize(("steps", "is_left_out"), [(25, False), (60, True)])
+def test_ranks_that_may_continue_alone_say_when_they_leave_one_out(steps, is_left_out, capfd):
+    pull_toward_own_optimum(steps if RANK else 5, {"algorithm": "pairs", "on_loss": "continue"})
+    assert capfd.readouterr().err.count("would forget its data") == (is_left_out and RANK == 0)
 
 
 @pytest.mark.parametrize("end", ENDINGS)
@@ -161,14 +177,6 @@ def test_join_may_allow_uneven_ranks(end, capfd):
         end(peers)
     assert peers.steps == 55 and spread(model) < 1e-12
     assert not warnings(capfd)
-
-
-def test_close_warns_of_a_rank_that_was_left_out_in_an_earlier_call(begun, capfd):
-    model, optimizer, peers = begun
-    train(model, optimizer, 55 if RANK else 5)
-    peers.mean(0)
-    peers.close()
-    assert ("rank 0 made none of the last 50 steps" in capfd.readouterr().err) == (RANK == 0)
 
 
 def test_a_parameter_of_the_optimizer_outside_the_model_is_refused():

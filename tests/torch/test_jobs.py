@@ -58,7 +58,7 @@ def run(ranks, script, launch=False):
 
 
 LEAVES = """
-begin()
+begin(allow_uneven=True)
 for _ in range(6):
     step()
 if rank() == 1:
@@ -89,7 +89,7 @@ def test_under_a_bare_mpirun_the_others_say_so_and_finish():
 def test_closing_needs_no_call_of_ranks_that_have_ended(keys):
     """Rank 2 ends long before the others. Rank 1 ends with rank 0, and so counts in the mean."""
     script = f"""
-begin({keys})
+begin({keys}, allow_uneven=True)
 for _ in range(5 if rank() == 2 else 200):
     step()
 if rank() < 2:
@@ -100,6 +100,12 @@ if rank() == 0:
 """
     status, shown, _ = run(3, script)
     assert status == 0 and shown == [{"weight": pytest.approx(5 + 1, abs=0.05)}]
+
+
+@pytest.mark.warm
+def test_a_rank_whose_script_has_ended_is_not_forgotten_silently():
+    status, shown, err = run(2, "begin()\nfor _ in range(5 + 99 * rank()):\n    step()", launch=True)
+    assert status == 2 and not shown and all("would forget its data" in line for line in err) and err
 
 
 @pytest.mark.warm
@@ -135,9 +141,8 @@ raise SystemExit(main())
 @pytest.mark.warm
 def test_a_call_of_one_rank_is_named_while_the_others_go_on():
     script = """
-begin(timeout=2)
-for _ in range(32):  # An earlier call would be refused.
-    step()
+begin(timeout=2, allow_uneven=True)
+step()
 if rank() == 0:
     peers.average()
 for _ in range(60):

@@ -166,7 +166,7 @@ def test_the_others_reach_their_own_optimum_and_a_rank_can_return(join, stopped)
 
 def test_the_stale_weights_of_a_returning_rank_do_not_enter_the_mean(join):
     model = scalar()
-    optimizer, peers = join(model, SGD, lr=0.05)
+    optimizer, peers = join(model, SGD, lr=0.05, allow_uneven=True)
     with peers:
         pull(model, optimizer, 50 if RANK else 2)
         mean_of_the_others = peers.mean(model[0].item() if RANK else 0.0) * RANKS / LAST

@@ -68,7 +68,7 @@ def join(
         agent: With "host", the ranks of a host are one agent. They average their gradients exactly, and each sends a
             share of the agent's messages. By default, and with "rank", each rank that has its own model is an agent.
         allow_uneven: Whether the other ranks may train on for long without one that has run out of batches. The model
-            then forgets its data. Otherwise `average` and `close` refuse a rank that stops within 32 steps, and warn later.
+            then forgets its data. Otherwise all ranks get an error: see docs/pytorch.md#ranks-that-stop-early.
         keys: Settings as for `decentral.configure`, such as parts, exchange, algorithm, graph, compressor, timeout, delay and seed.
             `patience=1.5` waits at most 1.5 step times for a partner. `on_loss="continue"` continues when a rank hangs
             or dies.
@@ -127,25 +127,27 @@ def join(
         holders = job.world
     parameters = ModelParameters(model, checks.same_model(model, holders))
     training = joining.start(job, number, parameters, optimizer, choice)
+    training.allows_uneven = allow_uneven
     optimized = [] if optimizer is None else parameters.names_in(optimizer)
     sharded_optimizers.warn_if_partitioned(optimized, job.ranks, training.warning)
     if layout is not None:
         joining.describe_agents(training, layout)
     elif agent is None and choice.has_parts:
         joining.advise_on_hosts(training)
-    return Peers(training, allow_uneven)
+    return Peers(training)
 
 
 class Peers:
     """The ranks that train one model, each on its own data. `join` returns this object.
 
     A method that is marked COLLECTIVE must be called on all ranks. A rank that calls it after fewer steps than the
-    others waits for them, and its weights do not change meanwhile. So the ranks' data sets may differ in length.
+    others waits for them, and its weights do not change meanwhile. So the ranks' data sets may differ somewhat in
+    length. If it would wait so long that the model forgets its data, all ranks get a ConfigError, unless `allow_uneven`
+    was given. The others get it in their step. The training stays open, so it can still be saved.
     """
 
-    def __init__(self, training: Training, allows_uneven: bool = False):
+    def __init__(self, training: Training):
         self._training = training
-        self._allows_uneven = allows_uneven
         self.model = training.model
         self._mean: MeanInPlace | None = None
 
@@ -381,9 +383,6 @@ class Peers:
         Returns:
             A new model in evaluation mode. Its frozen weights share memory with the original until either is written.
                 If the original is sharded, the copy is sharded in the same way.
-
-        Raises:
-            ConfigError: As in `close`.
         """
         return self._averaging(partial(mean_model, stale=bool(stale)))
 
@@ -444,13 +443,7 @@ class Peers:
 
     def _averaging[T](self, average: Callable[[Training, bool], T]) -> T:
         training = self._training
-
-        def checked_average() -> T:
-            training.check_attendance()
-            return average(training, training.counts)
-
-        with training.uneven.watching(self._allows_uneven):
-            return self._collective("average", checked_average)
+        return self._collective("average", lambda: average(training, training.counts))
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the state that this rank needs to continue bit for bit. This call is COLLECTIVE.
@@ -539,19 +532,16 @@ class Peers:
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
                 Otherwise each rank keeps its own.
-            allow_uneven: As for `join`, but only for this call.
-
-        Raises:
-            ConfigError: If this rank has made fewer than 32 steps, the others are about to go on without it, and that is
-                not allowed. They get the error in their step. The training stays open, so it can still be saved.
+            allow_uneven: As for `join`, from this call on.
         """
         training = self._training
         if training.closed:
             return
         training.refuse_while_averaged("peers.close")
         sharding.reshard(self.model)
-        with training.uneven.watching(self._allows_uneven or allow_uneven):
-            training.job.close(training.number, Closing.MEAN_MODEL if average else Closing.OWN_MODEL)
+        if allow_uneven:
+            training.allows_uneven = True
+        training.job.close(training.number, Closing.MEAN_MODEL if average else Closing.OWN_MODEL)
 
     def _loading[T](self, call: str, work: Callable[[], T]) -> T:
         """Run a collective call that loads a checkpoint.
@@ -570,6 +560,7 @@ class Peers:
             choice = joining.configure(job, choose_former)
             self._training = new = joining.start(job, number, old.parameters, old.hooks.current, choice)
         new.every = old.every
+        new.allows_uneven = old.allows_uneven
         name = choice.method_name
         if name != old.choice.method_name:
             new.info(f'the saved state continues with its method, "{name}", in place of "{old.choice.method_name}"')

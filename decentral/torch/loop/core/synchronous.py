@@ -16,7 +16,7 @@ from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.model.overlap import unguarded
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
-from decentral.torch.loop.ranks.job import Closing
+from decentral.torch.loop.ranks.job import ANY, REFUSE
 from decentral.torch.loop.ranks.membership import SHORT_GAP, Membership, Phase
 from decentral.torch.loop.ranks.team import Team
 from decentral.transport.progress import progress
@@ -33,7 +33,6 @@ class SynchronousMembership(Membership):
         self.job = training.job
         self._advisor: Advisor | None = None
         self._is_stepping = False  # whether this rank has begun a step that is not counted yet
-        self._refused_call = ""  # the collective call of a rank that a review has refused
 
     def after_join(self) -> None:
         if not getattr(self.team.hood, "remote", None):  # Within a host, parts cannot help.
@@ -102,23 +101,15 @@ class SynchronousMembership(Membership):
                     training.shadow.mark()
             if training.monitor.review_is_due:
                 self.review(stays=True)
-        if self._refused_call:
-            self._meet_refused_rank()
-
-    def _meet_refused_rank(self) -> None:
-        """Make the call in which that rank waits, which raises the error on all ranks."""
-        training = self.training
-        training.mark_weights()
-        if self._refused_call == "close":
-            self.job.close(training.number, Closing.MEAN_MODEL)
-        else:
-            self.job.collective(self._refused_call, training.number, training.check_attendance)
+        if self.job.refusal:  # The refused rank waits in a collective call, which now raises the error on all ranks.
+            training.mark_weights()
+            self.job.collective(REFUSE, ANY, lambda: None)
 
     def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
         training = self.training
         self.attendance.idle += waiting
         self.attendance.finished = finished
-        if self.attendance.has_stopped:
+        if training.has_stopped:
             training.monitor.request_review()
         engine = self._count_step()
         if engine is None:
@@ -209,11 +200,10 @@ class SynchronousMembership(Membership):
         self.settle()
         training.monitor.agenda.review = NEVER
         training.learning_rates.review(self.team.ranks, stays)
-        is_refused = training.uneven.review(self.attendance, training.steps)
-        self._refused_call = max(self.team.ranks.all_gather(self.job.current_call if is_refused else ""))
-        if self._refused_call:
-            return
-        if training.regrouping.is_needed(stays, self.attendance.has_stopped):
+        is_refused = training.has_stopped and not training.allows_uneven
+        if refusal := max(self.team.ranks.all_gather(training.describe_stop() if is_refused else "")):
+            self.job.refusal = refusal
+        elif training.regrouping.is_needed(stays, training.has_stopped):
             training.regroup(self.team.ranks, stays, counts=stays)
 
     def before_load(self) -> None:
@@ -241,8 +231,6 @@ class SynchronousMembership(Membership):
     def depart(self, steps: int) -> None:
         self.attendance.idle += steps - self.training.steps
         self.attendance.finished = False
-        if self.job.current_call == self._refused_call:
-            self._refused_call = ""
         self.training.steps = steps
         if not self.team.is_complete:  # A resting rank may return with the next step.
             self.training.phase = Phase.STARTING

@@ -15,7 +15,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks.first_step import StartCheck
-from decentral.torch.loop.checks.uneven_ranks import UnevenRanks
 from decentral.torch.loop.choice.method import Choice
 from decentral.torch.loop.core.clipping import Clipping
 from decentral.torch.loop.core.closing import Ending, warnings_of
@@ -35,7 +34,7 @@ from decentral.torch.loop.optimizer.learning_rates import LearningRates
 from decentral.torch.loop.optimizer.optimizer_hooks import Listener, OptimizerHooks
 from decentral.torch.loop.optimizer.weight_copies import WeightCopies
 from decentral.torch.loop.ranks.job import Job
-from decentral.torch.loop.ranks.membership import Membership, Phase
+from decentral.torch.loop.ranks.membership import SHORT_GAP, Membership, Phase
 from decentral.torch.loop.ranks.siblings import Siblings
 from decentral.torch.loop.ranks.team import Team
 from decentral.transport.watchdog import watch
@@ -64,6 +63,7 @@ class Training:
         engine: The object that performs the exchanges, or None unless this rank is `connected`.
         gap: The number of iterations between two calls of `Peers.step`, or 0 if the script makes none. The exchange is
             left to that call, unless more iterations than this pass without it.
+        allows_uneven: Whether the other ranks may train on without this one, if it waits for long.
         is_averaged: Whether the script is inside `Peers.averaged`.
         iteration: The current iteration of `Peers.range`, or None if the script has not used it.
         release_mean: A function that ends `Peers.averaged`, if a framework has entered it on the script's behalf.
@@ -71,6 +71,7 @@ class Training:
     """
 
     engine: Engine | None = None
+    allows_uneven = False
     monitor: Monitor
     shadow: Shadow
 
@@ -122,7 +123,6 @@ class Training:
         self.outsiders = checks.Outsiders(job, self.warning)
         self.overlap = Overlap(self.model, self.finish_exchange, self._mark_one)
         self.ending = Ending(job, parameters, self._note_export)
-        self.uneven = UnevenRanks(job.world, self.warning)
         self._overwrite_with_mean = overwrite_with_mean
         self._uncalled = 0  # This counts the iterations since the last call of `step`.
         self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
@@ -161,7 +161,25 @@ class Training:
         """Return whether this rank's weights belong in the mean model, once all ranks are in a collective call."""
         return self.team.is_member and not self.membership.attendance.is_stale(self.steps)
 
+    @property
+    def has_stopped(self) -> bool:
+        """Return whether this rank has waited too long for the others, who must then leave it out or refuse it."""
+        attendance = self.membership.attendance
+        if self.allows_uneven:
+            return attendance.has_stopped
+        return attendance.idle > max(SHORT_GAP, self.choice.traits.stand_in * attendance.active)
+
     # --- messages ---
+
+    def describe_stop(self) -> str:
+        """Say that this rank `has_stopped`, and what the user can do."""
+        attendance = self.membership.attendance
+        return (
+            f"rank {self.job.world.rank} has waited in a collective call for {attendance.idle} steps of the others, after "
+            f"{attendance.active} of its own, so the model would forget its data. Give all ranks the same number of "
+            "steps, by repeating the shorter loaders, and make calls such as peers.average() on all ranks. "
+            "To accept that loss, call join(..., allow_uneven=True)"
+        )
 
     def info(self, message: str) -> None:
         """Log a message on rank 0 only, so that it appears once."""
@@ -348,17 +366,11 @@ class Training:
         self.overlap.finish()
         self.copies.follow(self.hooks.handles.values())
 
-    def check_attendance(self) -> None:
-        """Object to ranks that have stopped long before the others, before the mean is taken. This call is COLLECTIVE."""
-        self.uneven.check(self.membership.attendance, self.steps)
-
     def before_close(self) -> None:
         self.overlap.finish()
         self.ending.begin(self.steps, self.reloads.before is not None)
 
     def finish(self, wants_mean: bool) -> None:
-        if wants_mean:
-            self.check_attendance()
         reports = self.ending.gather(self.counts)
         keepers = self.ending.keepers(reports)
         for warning in warnings_of(reports, keepers, wants_mean):

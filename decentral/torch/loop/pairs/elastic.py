@@ -449,7 +449,9 @@ class ElasticMembership(Membership):
         matchmaker.meeting = offer.meeting
         self._sit_out(until=offer.exchange + 1)
         matchmaker.announce([name, *engine.partners.neighbors], engine.round, State.WAITING)
-        if self.attendance.has_stopped:
+        if self.training.has_stopped and not self.roster.holds(RESTING, self.number, self.roster.name):
+            if not self.training.allows_uneven:  # A refusal would depend on the timing.
+                log.warning(self.training.describe_stop())
             self.roster.declare({(RESTING, self.number, self.roster.name): True})
 
     def _sit_out(self, until: int) -> None:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from decentral import launcher, logs
-from decentral.errors import DecentralError, TransportError, several
+from decentral.errors import ConfigError, DecentralError, TransportError, several
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.state import Array
 from decentral.torch.loop.ranks import ending
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 log = logs.Logger(__name__, stderr=True)
 
 CLIP = "clip_grad_norm_"
-CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step", CLIP)
+REFUSE = "refuse"
+CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step", CLIP, REFUSE)
 """These are the names of the collective calls. "step" stands for the synchronization of all ranks before a first step."""
 CLIP_MESSAGE = 1023
 """The entries of a message of `Job.sum_sketches`."""
@@ -88,6 +89,7 @@ class Job:
         members: The open trainings, by the numbers that `admit` gave them.
         calls: The object that makes fault-tolerant collective calls, or None until a training needs them.
         current_call: The name of the collective call in progress, or an empty string.
+        refusal: Why a rank that waits in a collective call is refused, until the others have come to it with `REFUSE`.
         meetings: The number of collective calls at which all ranks have arrived, since the last `join` or loss of ranks.
         loops: The number of loops over `Peers.range` that have started.
         waited: The seconds in the collective calls that a script may make in every step: clipping and `Peers.mean`.
@@ -108,6 +110,7 @@ class Job:
         self.was_advised = False
         self.calls: Calls | None = None
         self.current_call = ""
+        self.refusal = ""
         self._outer_call = ""
         self._mailbox: Mailbox | None = None
         self._called = ANY  # This is the model that the last collective call named, on any rank.
@@ -433,6 +436,9 @@ class Job:
         if CALLS.index(CLIP) not in every[:, 0]:  # The sum of the sketches is one.
             collectives.on_any_rank(self.ranks.comm, False)
         self._depart(every)
+        refusal, self.refusal = self.refusal, ""
+        if CALLS.index(REFUSE) in every[:, 0]:
+            raise ConfigError(max(self.ranks.all_gather(refusal)))
         return every
 
     def _refuse_other_calls(self, call: str, number: int, every: Array) -> None:
@@ -579,7 +585,7 @@ class Job:
             with suppress(TransportError):  # The rank that made a different call reports the error.
                 self._close_all()
         except DecentralError as error:
-            watch.end(f"decentral: {error}")
+            watch.end(f"decentral: {error}", 2 if isinstance(error, ConfigError) else 1)
         if self.calls is not None and (hanging := ending.end(self.calls.roster)):
             if finalization.is_explicit:
                 watch.end(f"decentral: MPI.Finalize() would wait forever for {several('rank', hanging)}")

@@ -46,7 +46,7 @@ class Attendance:
 
     @property
     def has_stopped(self) -> bool:
-        """Return whether the other ranks should continue without this one.
+        """Return whether the other ranks should continue without this one, under `allow_uneven`.
 
         Where the data differ, they then forget its data within a few steps. So its dual variable stands in for as long
         as it is likely to fit: after 200 steps of training, for 400 more.
