@@ -14,7 +14,7 @@ from decentral import launcher
 from decentral.errors import ConfigError
 from decentral.integrations._peers import check_options
 from decentral.torch import Peers
-from decentral.torch.loop.choice.options import Options, names_timeout
+from decentral.torch.loop.choice.options import Options, names_transport_key
 from decentral.torch.loop.ranks.job import the_job
 from decentral.torch.process_group import export_variables
 
@@ -50,7 +50,7 @@ def checked_join(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
 
 def with_timeout(arguments: dict[str, Any], seconds: float) -> dict[str, Any]:
     """Give the arguments of `join` the timeout of the framework's process group, unless they or their file decide it."""
-    if arguments.get("config") or names_timeout(arguments):
+    if arguments.get("config") or names_transport_key(arguments, "timeout"):
         return arguments
     return arguments | {"timeout": seconds}
 

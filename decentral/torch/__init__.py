@@ -1,6 +1,6 @@
 """This package adds decentralized training to a PyTorch training loop, in place of DistributedDataParallel.
 
-    peers = decentral.torch.join(model, optimizer, exchange="mean")
+    peers = decentral.torch.join(model, optimizer)
     for x, y in loader:                              # each rank has data of its own
         optimizer.zero_grad()
         loss_fn(model(x), y).backward()

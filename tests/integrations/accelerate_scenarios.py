@@ -13,7 +13,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from decentral.errors import TransportError
 from decentral.integrations.accelerate import Accelerator
 from decentral.launcher import launched_rank
-from tests.integrations.comparisons import NO_EXCHANGE
+from tests.integrations.comparisons import NO_EXCHANGE, PAIRS
 from tests.integrations.hugging_face import die_on_rank_1, record, refusal, run_example, weights
 
 
@@ -25,6 +25,8 @@ class Loop:
     """A regression with accumulation, clipping, dropout and a schedule. The targets of two ranks differ by 2."""
 
     def __init__(self, kind, folder, numbered=False, scaler=None, sgd=False, **keywords):
+        if issubclass(kind, Accelerator):
+            keywords.setdefault("join", PAIRS)
         self.accelerator = kind(
             gradient_accumulation_steps=2,
             dataloader_config=DataLoaderConfiguration(use_seedable_sampler=True),
@@ -128,7 +130,7 @@ def overflow():
 def several_models():
     """Two models share an optimizer, and a third has its own. Each rank starts with other weights."""
     torch.manual_seed(launched_rank())
-    accelerator = Accelerator(join={"every": 2})
+    accelerator = Accelerator(join=PAIRS | {"every": 2})
     first, second, third = models = [torch.nn.Linear(4, 4) for _ in range(3)]
     optimizers = [
         torch.optim.SGD([*first.parameters(), *second.parameters()], lr=0.1),
@@ -215,7 +217,7 @@ def first_job():
     loop.accelerator.load_state("ddp/1")
     loaded = weights(loop.model)
     loop.run([2, 3]).record("from_ddp", loaded=loaded)
-    for name, arguments in ("from_ddp_fresh", {}), ("from_ddp_control", NO_EXCHANGE):
+    for name, arguments in ("from_ddp_fresh", PAIRS), ("from_ddp_control", NO_EXCHANGE):
         loop = Loop(Accelerator, name, join=arguments)
         loop.accelerator.load_state("ddp/1")
         loop.run([2, 3]).record(name)
@@ -236,6 +238,9 @@ def first_job():
         loop = Loop(Accelerator, f"{exchange}_resumed", join=keys)
         loop.accelerator.load_state(f"{exchange}/1")
         loop.run([2, 3]).record(f"{exchange}_resumed")
+
+    for name, arguments in ("bare", None), ("named", {"exchange": "mean"}):
+        Loop(Accelerator, name, join=arguments).run([0]).record(name)
 
     usual_ending(True)
     usual_ending(False)

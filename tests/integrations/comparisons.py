@@ -1,6 +1,8 @@
 """Comparisons with DDP. Each has a control that must fail it: the same training without any exchange."""
 
-NO_EXCHANGE = {"every": 10**6}
+PAIRS = {"algorithm": "pairs"}
+"""This method averages without compression, and clips by the current norm, so the tests can compare exactly."""
+NO_EXCHANGE = PAIRS | {"every": 10**6}
 """With these arguments of `join`, each rank trains alone. Evaluations still use the mean model."""
 MARGIN = 2
 """The control must exceed the tolerance by this factor."""

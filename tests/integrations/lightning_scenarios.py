@@ -35,7 +35,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from decentral.errors import ConfigError
 from decentral.integrations.lightning import DecentralStrategy
 from decentral.launcher import launched_rank
-from tests.integrations.comparisons import NO_EXCHANGE
+from tests.integrations.comparisons import NO_EXCHANGE, PAIRS
 
 RANK = launched_rank()
 EXAMPLE = Path(__file__).parents[2] / "launch" / "examples" / "lightning_strategy.py"
@@ -148,7 +148,9 @@ def make_trainer(*callbacks, strategy=None, **arguments):
     checkpointing = any(isinstance(callback, ModelCheckpoint) for callback in callbacks)
     quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
     defaults = quiet | {"max_epochs": 3, "accelerator": "cpu", "enable_checkpointing": checkpointing}
-    return pl.Trainer(strategy=strategy or DecentralStrategy(), callbacks=list(callbacks), **defaults | arguments)
+    return pl.Trainer(
+        strategy=strategy or DecentralStrategy(**PAIRS), callbacks=list(callbacks), **defaults | arguments
+    )
 
 
 def fit(*callbacks, model=Model, ckpt_path=None, **arguments):
@@ -164,7 +166,7 @@ def record(name, trainer, **more):
 
 STRATEGIES = {
     "ddp": lambda: DDPStrategy(cluster_environment=TorchElasticEnvironment()),
-    "ours": DecentralStrategy,
+    "ours": lambda: DecentralStrategy(**PAIRS),
     "control": lambda: DecentralStrategy(**NO_EXCHANGE),
 }
 
@@ -228,9 +230,9 @@ def variants():
     record("overflow", trainer, scale=scaler.get_scale(), exchanges=trainer.strategy.peers.steps)
     record("manual", fit(ModelCheckpoint("manual", "{epoch}", save_top_k=-1), model=TwoOptimizers))
     record("manual_resumed", fit(model=TwoOptimizers, ckpt_path="manual/epoch=0.ckpt"))
-    record("delay", fit(strategy=DecentralStrategy(delay=True)))
-    for exchange in "neighbors", "mean":
-        first, second = (DecentralStrategy(parts=1, exchange=exchange) for _ in range(2))
+    record("delay", fit(strategy=DecentralStrategy(delay=True, **PAIRS)))
+    for exchange, resumed_with in ("neighbors", {"parts": 1}), ("mean", {}):
+        first, second = DecentralStrategy(parts=1, exchange=exchange), DecentralStrategy(**resumed_with)
         record(
             exchange, fit(ModelCheckpoint(exchange, "{epoch}", save_top_k=-1), strategy=first, gradient_clip_val=1.0)
         )

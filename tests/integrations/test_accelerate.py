@@ -192,3 +192,8 @@ def test_a_registered_ema_is_saved_as_the_mean_of_the_ranks(jobs):
 
 def test_a_prepared_ema_is_exported_as_the_mean_of_the_ranks(jobs):
     assert [one["means"] for one in jobs["exported_ema"]] == [[0.5, 0.5, 0.5, own, 0.5] for own in (0, 1)]
+
+
+def test_without_arguments_the_exchange_is_the_mean(jobs):
+    for bare, named in zip(jobs["bare"], jobs["named"], strict=True):
+        assert torch.equal(bare["own"][0], named["own"][0])

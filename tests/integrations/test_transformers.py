@@ -170,7 +170,7 @@ def test_all_ranks_skip_a_step_that_overflows_on_one(jobs, scenario):
 def test_second_training_model_init_and_seq2seq(jobs):
     assert logged(jobs["again"][0], "eval_loss")[-1] < logged(jobs["whole"][0], "eval_loss")[-1]
     assert all(result["every"] == 2 and result["joined"] for result in jobs["model_init"])
-    assert [result["steps"] for result in jobs["seq2seq"]] == [2, 2]
+    assert [(result["steps"], result["exchange"]) for result in jobs["seq2seq"]] == [(2, "mean")] * 2
     for scenario in "again", "model_init", "seq2seq":
         assert torch.equal(*(result["end"] for result in jobs[scenario]))
 

@@ -11,7 +11,7 @@ import transformers
 from transformers import GPT2Config, GPT2LMHeadModel, TrainerCallback, TrainingArguments
 
 from decentral.launcher import launched_rank
-from tests.integrations.comparisons import NO_EXCHANGE
+from tests.integrations.comparisons import NO_EXCHANGE, PAIRS
 from tests.integrations.hugging_face import die_on_rank_1, record, refusal, run_example, weights
 
 
@@ -51,6 +51,8 @@ def make_trainer(kind, folder, keywords=None, **changes):
     """Return a trainer that notes its training batches in `seen`, and the weights after each step in `own`."""
     data = make_data()
     keywords = {"model": make_model()} | (keywords or {})
+    if kind is not transformers.Trainer:
+        keywords.setdefault("join", PAIRS)
     trainer = kind(args=make_arguments(folder, **changes), train_dataset=data[:80], eval_dataset=data[80:], **keywords)
     trainer.seen, trainer.own = [], {}
 
@@ -191,13 +193,14 @@ def first_job():
     overflow(Trainer, "overflow", optim="adamw_torch")
     overflow(Trainer, "overflow_fused", optim="adamw_torch_fused", max_grad_norm=0)
 
-    keywords = {"model": None, "model_init": lambda: make_model(), "join": {"every": 2, "delay": True}}
+    keywords = {"model": None, "model_init": lambda: make_model(), "join": PAIRS | {"every": 2, "delay": True}}
     trainer = make_trainer(Trainer, "model_init", keywords)
     train("model_init", trainer, every=lambda: trainer.peers.every, joined=lambda: trainer.peers.model is trainer.model)
     arguments = transformers.Seq2SeqTrainingArguments("seq2seq", max_steps=2, use_cpu=True, disable_tqdm=True)
     trainer = Seq2SeqTrainer(make_model(), arguments, train_dataset=make_data())
     trainer.train()
-    record("seq2seq", steps=trainer.peers.steps, end=weights(trainer.model))
+    exchange = trainer.peers._training.choice.experiment.algorithm["exchange"]
+    record("seq2seq", steps=trainer.peers.steps, end=weights(trainer.model), exchange=exchange)
 
     record(
         "refusals",
@@ -208,7 +211,7 @@ def first_job():
     )
 
     if launched_rank() == 0:
-        make_model(vocabulary=2048, width=64).save_pretrained("tiny")
+        make_model(vocabulary=3072, width=64).save_pretrained("tiny")
         transformers.ByT5Tokenizer().save_pretrained("tiny")
     torch.distributed.barrier()
     for name, *arguments in ["hf_trainer.py"], ["lora.py", "--model", "tiny", "--steps", "10"]:

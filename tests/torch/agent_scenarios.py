@@ -48,6 +48,8 @@ def batch(rank, step):
 
 
 def begin(model, **keys):
+    """Without keys, the method is one whose average and norm are exact."""
+    keys = keys or {"algorithm": "pairs"}
     optimizer = torch.optim.AdamW(model.parameters(), lr=0.05)
     return model, optimizer, decentral.torch.join(model, optimizer, **keys)
 
@@ -153,7 +155,13 @@ def more_agents():
 
 def other_methods():
     overlap = {"algorithm": "primal-dual", "overlap": True}
-    for keys in {"delay": True}, {"parts": 1}, {"exchange": "mean"}, overlap, {"algorithm": "lead"}:
+    for keys in (
+        {"algorithm": "pairs", "delay": True},
+        {"parts": 1},
+        {"exchange": "mean"},
+        overlap,
+        {"algorithm": "lead"},
+    ):
         model, optimizer, peers = begin(sharded(), **keys)
         start = whole(model)
         train(model, optimizer, range(10))

@@ -138,8 +138,8 @@ def two_ranks_are_one_with_both_batches():
         exact | {"delay": 2},
         exact | {"exchange": "mean", "delay": 3, "outer_momentum": 0.3},
         exact | {"delay": False, "overlap": True, "every": 2},
-        {},
-        {"delay": True},
+        {"algorithm": "pairs"},
+        {"algorithm": "pairs", "delay": True},
     ]
     for seed in [0, 2, 3, 5, 1, 4][: repetitions(4, 6)]:
         keys = methods[seed]
@@ -169,7 +169,7 @@ def ddp_on_a_subgroup_divides_its_bytes():
     """Agents that span hosts divide nothing, so their state is like one of release 0.10.0."""
     decentral.torch.init_process_group()
     group, _ = torch.distributed.new_subgroups_by_enumeration([[host, host + HOSTS] for host in range(HOSTS)])
-    for keys in {}, {"parts": 2, "compressor": "identity"}:
+    for keys in {"algorithm": "pairs"}, {"parts": 2, "compressor": "identity"}:
         ends, sent = [], []
         state = None
         for host in RANK, RANK % HOSTS:

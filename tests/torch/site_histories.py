@@ -24,7 +24,7 @@ from tests.all_cases import repetitions
 
 world = Ranks.start()
 JOBS = {size: Job(world.subset(world.rank < size)) for size in (1, 2, 3, 4)}
-METHODS = [{"parts": 2, "exchange": "mean", "delay": 2}, {"parts": 2}, {}]
+METHODS = [{"parts": 2, "exchange": "mean", "delay": 2}, {"parts": 2}, {"algorithm": "pairs"}]
 
 
 class Loader:

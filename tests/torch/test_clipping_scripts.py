@@ -17,6 +17,7 @@ from decentral.neighborhood.ranks import Ranks
 from tests.torch.models import RANK, RANKS, nn, torch
 
 pytestmark = pytest.mark.mpi
+WAITING = {"algorithm": "pairs"}
 PARTS = {"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "exchange": "mean", "parts": 2, "delay": 2}
 RING = {"algorithm": "lt-admm-cc-inner", "compressor": "eden:4", "parts": 2, "delay": True}
 SIZE, LIMIT = 1024, 0.5
@@ -45,7 +46,7 @@ class Script:
         bad_steps = draw.sample(range(SETTLED, STEPS - 4), draw.choice([0, 1, 2]))
         logs = [(BODY + HEADS, 1e9), (BODY + HEADS, math.inf), (BODY[:1], 1e9)]
         return cls(
-            keys=[{}, PARTS, RING][seed % 3],
+            keys=[WAITING, PARTS, RING][seed % 3],
             groups=GROUPS[draw.choice(list(GROUPS))],
             style=draw.choice(["pytorch", "peers", "two calls"]),
             is_filtered=draw.random() < 0.6,
@@ -123,10 +124,10 @@ def test_a_drawn_script_clips_as_one_process_does(seed):
     script = Script.drawn(seed)
     records, steps = zip(*Ranks.start().all_gather(run(script)), strict=True)
     assert len(set(steps)) == 1, script
-    for step in range(SETTLED if script.keys else 0, STEPS):
+    for step in range(0 if script.keys is WAITING else SETTLED, STEPS):
         found = [record[step] for record in records]
         skipping = script.bad_ranks.get(step, [])
-        if skipping and not script.keys:
+        if skipping and script.keys is WAITING:
             skipping = list(range(RANKS))
         assert [rank for rank in range(RANKS) if found[rank] is None] == skipping, (step, script)
         if skipping:
@@ -159,7 +160,7 @@ def private_step(model, optimizer, clip, sets_to_none=True):
     return [gradient.norm().item() for gradient in clipped]
 
 
-@pytest.mark.parametrize("keys", [{}, PARTS, {"agent": "host"}], ids=["waiting", "parts", "host"])
+@pytest.mark.parametrize("keys", [WAITING, PARTS, {"agent": "host"}], ids=["waiting", "parts", "host"])
 @pytest.mark.parametrize("how", ["pytorch", "in place", "peers", "later"])
 def test_clipping_each_sample_is_refused_before_its_step(keys, how):
     model = nn.ParameterList([torch.zeros(SIZE)])
@@ -173,7 +174,7 @@ def test_clipping_each_sample_is_refused_before_its_step(keys, how):
         assert peers.steps == (how == "later")
 
 
-@pytest.mark.parametrize("keys", [{}, PARTS], ids=["waiting", "parts"])
+@pytest.mark.parametrize("keys", [WAITING, PARTS], ids=["waiting", "parts"])
 def test_clipping_after_each_accumulated_pass_is_that_of_one_process(keys):
     def last_norms(ranks, model):
         optimizer = torch.optim.SGD(model.parameters(), 0.01)
@@ -194,7 +195,7 @@ def test_clipping_after_each_accumulated_pass_is_that_of_one_process(keys):
     assert last_norms([RANK], nn.ParameterList([torch.zeros(SIZE)])) == pytest.approx(wanted, rel=0.1)
 
 
-@pytest.mark.parametrize("keys", [{}, PARTS], ids=["waiting", "parts"])
+@pytest.mark.parametrize("keys", [WAITING, PARTS], ids=["waiting", "parts"])
 def test_one_rank_may_log_the_norm_before_and_after_clipping(keys):
     model = nn.ParameterList([torch.zeros(SIZE)])
     optimizer = torch.optim.SGD(model.parameters(), 0.01)

@@ -13,7 +13,7 @@ from tests.torch.models import RANK, RANKS, joined, nn, row, seeded, spread, tor
 pytestmark = pytest.mark.mpi
 clip_grad_norm_ = nn.utils.clip_grad_norm_  # A script may import it before join.
 METHODS = {
-    "pairs": {},
+    "pairs": {"algorithm": "pairs"},
     "elastic pairs": {"on_loss": "continue"},
     "primal-dual": {"algorithm": "primal-dual"},
     "parts": {"algorithm": "lt-admm-cc-inner", "compressor": "eden:4", "parts": 2, "delay": True},

@@ -110,7 +110,8 @@ def optimum(decay=0.0):
 
 OTHER_KEYS = {
     "adamw": {"algorithm": "lt-admm-cc"},
-    "fused": {"every": 2},
+    "fused": {"algorithm": "pairs", "every": 2},
+    "nesterov": {},
     "amsgrad": {"graph": "path"},
     "momentum": {"graph": "path"},
 }
@@ -143,7 +144,7 @@ def test_sorted_data_lead_to_the_optimum_of_all_reduce(name):
         for _ in range(2):
             (sign * model() / 2).backward()
 
-    with decentral.torch.join(model, optimizer, **OTHER_KEYS.get(name, {})) as peers:
+    with decentral.torch.join(model, optimizer, **OTHER_KEYS.get(name, {"algorithm": "pairs"})) as peers:
         for _ in range(300):
             optimizer.step(closure)
             schedule.step()
@@ -369,7 +370,11 @@ def test_every_counts_optimizer_steps(name):
 @pytest.mark.parametrize(
     ("keys", "method", "warning"),
     [
-        ({}, "pairs", ""),
+        ({}, "lt-admm-cc-inner", ""),
+        ({"every": 2, "delay": False, "timeout": 9, "seed": 3, "agent": "rank"}, "lt-admm-cc-inner", ""),
+        ({"patience": 0}, "pairs", ""),
+        ({"transport": {"on_loss": "continue"}}, "pairs", ""),
+        ({"dual_step": 0.1}, "pairs", ""),
         ({"every": 2, "delay": True, "on_loss": "continue", "seed": 3}, "pairs", ""),
         ({"patience": 1.5}, "pairs", ""),
         ({"graph": "one-peer"}, "pairs", ""),
@@ -392,6 +397,23 @@ def test_the_choice_of_the_method(keys, method, warning, capfd):
     with decentral.torch.join(model, torch.optim.AdamW(model.parameters()), **keys) as peers:
         assert peers.state_dict()["method"] == method
     assert warning in (err := capfd.readouterr().err) and bool(err) == bool(warning)
+
+
+@pytest.mark.mpi
+def test_a_bare_call_has_the_bits_of_the_mean():
+    """Clipping shows whether the ranks wait for each other's norms."""
+    ends = []
+    for keys in {}, {"exchange": "mean"}:
+        model = seeded()
+        optimizer = ADAMW(model.parameters())
+        with decentral.torch.join(model, optimizer, **keys):
+            for step in range(5):
+                optimizer.zero_grad()
+                model(batch(step)).square().mean().backward()
+                nn.utils.clip_grad_norm_(model.parameters(), 0.1)
+                optimizer.step()
+        ends.append(row(model))
+    assert torch.equal(*ends)
 
 
 @pytest.mark.parametrize(

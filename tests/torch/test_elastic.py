@@ -172,7 +172,7 @@ def bits(counts, **keys):
 same = {}
 for keys in {}, {"adam": True}, {"every": 3}, {"delay": True}:
     for counts in (10, 10, 10), (7, 10, 8):
-        same[f"{keys} {counts}"] = bits(counts, **keys) == bits(counts, on_loss="continue", **keys)
+        same[f"{keys} {counts}"] = bits(counts, algorithm="pairs", **keys) == bits(counts, on_loss="continue", **keys)
 show("bits", differ=[case for case in same if not same[case]])
 
 run = Run(on_loss="continue", frozen=True)

@@ -260,7 +260,7 @@ show(weight=model.weight.item())
 PEAK_MEMORY = """
 import ctypes, resource
 ctypes.CDLL(None).mallopt(-3, 1 << 16)  # M_MMAP_THRESHOLD: what is freed goes back to the system
-begin()
+begin(algorithm="pairs")
 step()
 model = torch.nn.Sequential(*[torch.nn.Linear(1024, 1024) for _ in range(12)])
 optimizer = torch.optim.AdamW(model.parameters(), fused=True)
@@ -277,7 +277,8 @@ alone = peak()
 def test_the_memory_of_pairs_of_a_common_model_and_of_primal_dual():
     """The growth of the peak resident memory when `join` is added to a training, and its estimate. The star has degrees 1 and 2."""
     script = """
-for keys in {}, {"delay": True}, {"parts": 8, "exchange": "mean"}, {"graph": "star"}:  # by ascending memory
+pairs = {"algorithm": "pairs"}
+for keys in pairs, pairs | {"delay": True}, {"parts": 8, "exchange": "mean"}, {"graph": "star"}:  # by ascending memory
     with decentral.torch.join(model, optimizer, **keys) as peers:
         if "exchange" in keys:
             show(least=2, limit=3.5, copies=(peak(10) - alone) / copy)

@@ -38,7 +38,7 @@ import signal, sys, time, torch, decentral
 def main():
     model = torch.nn.Linear(4, 1)
     optimizer = torch.optim.AdamW(model.parameters())
-    peers = decentral.torch.join(model, optimizer, exchange="mean")
+    peers = decentral.torch.join(model, optimizer)
     stop = []
     signal.signal(signal.SIGTERM, lambda *_: stop.append(time.monotonic()))
     loader = torch.utils.data.DataLoader(torch.ones(10_000, 4), num_workers=int(peers.rank == 0), persistent_workers=peers.rank == 0)

@@ -114,7 +114,7 @@ def train_muon_and_adamw(folder, end):
     model = seeded()
     muon = torch.optim.Muon([p for p in model.parameters() if p.ndim == 2], lr=0.02)
     adamw = torch.optim.AdamW([p for p in model.parameters() if p.ndim != 2])
-    with decentral.torch.join(model, muon) as peers:
+    with decentral.torch.join(model, muon, algorithm="pairs") as peers:
         for step in range(peers.resume(folder, muon, adamw), end):
             model.zero_grad()
             model(batch(step)).square().mean().backward()
@@ -175,7 +175,7 @@ def resume_and_train(folder, end, optimizer_type, dtype):
     """Return the optimizer's state for the first parameter."""
     model = seeded().to(dtype)
     optimizer = optimizer_type(model.parameters())
-    with decentral.torch.join(model, optimizer, exchange="mean") as peers:
+    with decentral.torch.join(model, optimizer) as peers:
         train(model, optimizer, end, begin=peers.resume(folder, optimizer))
         peers.save(folder, optimizer, done=end)
     return optimizer.state[model[0].weight]

@@ -53,9 +53,9 @@ def join(
     This call is COLLECTIVE. All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
-    Start with `exchange="mean"`, at the learning rate that suits DistributedDataParallel. If the ranks then wait for a
-    narrow link, `join` prints values for `parts` and `delay`, which save time but cost accuracy in a short run.
-    Without `algorithm`, the other arguments select the method: see docs/pytorch.md#methods-of-join.
+    Without further arguments, it runs LT-ADMM-CC with AdamW and `exchange="mean"`. Keep the learning rate that suits
+    DistributedDataParallel. If the ranks wait for a narrow link, `join` prints values for `parts` and `delay`, which save
+    time but cost accuracy in a short run. Some arguments select another method: see docs/pytorch.md#methods-of-join.
 
     Args:
         model: The model of this rank. All ranks must have the same architecture.
@@ -86,7 +86,7 @@ def join(
         >>> import torch
         >>> model = torch.nn.Linear(4, 512)
         >>> optimizer = torch.optim.AdamW(model.parameters())
-        >>> peers = decentral.torch.join(model, optimizer, exchange="mean")
+        >>> peers = decentral.torch.join(model, optimizer)
         >>> for _ in range(3):
         ...     optimizer.zero_grad()
         ...     model(torch.randn(8, 4)).square().mean().backward()

@@ -60,11 +60,11 @@ class Choice:
 
     @property
     def has_parts(self) -> bool:
-        return self.is_inside and bool(self.options.key_of_parts)
+        return self.engine_kind is EngineKind.COMMON_MODEL or (self.is_inside and bool(self.options.key_of_parts))
 
     @property
     def hides_parts(self) -> bool:
-        """Return whether the user has asked for parts that travel beside the gradients."""
+        """Return whether the training has parts that travel beside the gradients."""
         return self.has_parts and bool(self.experiment.algorithm["delay"])
 
 

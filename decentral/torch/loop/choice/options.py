@@ -20,11 +20,11 @@ DEFAULT_TIMEOUT = 600.0
 AGENTS = ("host", "rank")
 
 
-def names_timeout(arguments: dict[str, Any]) -> bool:
+def names_transport_key(arguments: dict[str, Any], key: str) -> bool:
     transport = arguments.get("transport")
-    if isinstance(transport, dict) and "timeout" in transport:
+    if isinstance(transport, dict) and key in transport:
         return True
-    return "timeout" in arguments or "transport.timeout" in arguments
+    return key in arguments or f"transport.{key}" in arguments
 
 
 def checked_interval(every: Any, has_optimizer: bool) -> int:
@@ -108,7 +108,7 @@ class Options:
         else:
             self._refuse_misspelled_parts()
             e = configure(**{"algorithm": default, **self.keys, **overrides})
-        if names_timeout(arguments):
+        if names_transport_key(arguments, "timeout"):
             return e
         return replace(e, transport=replace(e.transport, timeout=DEFAULT_TIMEOUT))
 

@@ -13,7 +13,7 @@ from decentral.algorithms.replicas import suits
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.graphs import topologies
-from decentral.torch.loop.choice.options import Options
+from decentral.torch.loop.choice.options import Options, names_transport_key
 from decentral.torch.loop.choice.traits import INNER, INSIDE_KEYS, LEAD_KEYS
 
 log = logs.Logger(__name__, stderr=True)
@@ -89,6 +89,15 @@ def fits_pairs(options: Options) -> bool:
         return False
 
 
+def fits_mean(options: Options) -> bool:
+    """Return whether the call has no graph, no `patience` or `on_loss`, and no key of a method other than `delay`."""
+    if any(names_transport_key(options.arguments, key) for key in ("patience", "on_loss")):
+        return False
+    if (options.given - {"delay"}) & {*INSIDE_KEYS, "published"}:
+        return False
+    return fits_pairs(options) and not options.names_graph(options.parsed("pairs"))
+
+
 def fits_primal_dual(options: Options) -> bool:
     return not options.given & LEAD_KEYS and suits(PRIMAL_DUAL.experiment(options).method()[0].compressor)
 
@@ -100,10 +109,11 @@ def always(options: Options) -> bool:
 PARTS = Rule(has_parts_but_no_name, INNER, {"delay": True, "compressor": "eden:2"})
 IN_OPTIMIZER = Rule(fits_in_optimizer, INNER, {"compressor": {"name": "identity"}})
 NAMED = Rule(is_named_or_unhooked, "lead")  # The user's name replaces this one.
+MEAN = Rule(fits_mean, INNER, PARTS.defaults | {"exchange": "mean"})
 PAIRS = Rule(fits_pairs, "pairs")
 PRIMAL_DUAL = Rule(fits_primal_dual, "primal-dual")
 LEAD = Rule(always, "lead")
-RULES = (PARTS, IN_OPTIMIZER, NAMED, PAIRS, PRIMAL_DUAL, LEAD)
+RULES = (PARTS, IN_OPTIMIZER, NAMED, MEAN, PAIRS, PRIMAL_DUAL, LEAD)
 """The first rule that applies decides. Saved states fall back on the tables of `releases`, so add a rule only here."""
 
 

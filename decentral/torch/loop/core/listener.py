@@ -107,7 +107,7 @@ def _expectation(choice: Choice, optimizer: Any, rule: Rule | None) -> str:
     if rule is None and optimizers.finds_own_step_size(optimizer):
         return (
             f"{kind} finds its own step size, and is not corrected here: expect a higher loss than with DDP where the "
-            'ranks\' data differ. join(model, optimizer, parts=8, exchange="mean") corrects it'
+            "ranks' data differ. join(model, optimizer) without further arguments corrects it"
         )
     if rule is None:
         return (
