@@ -14,7 +14,7 @@ from decentral.data import obtain
 NAME, TOKENS, STEPS = "distilbert/distilgpt2", 64, 20
 model, words = AutoModelForCausalLM.from_pretrained(NAME), AutoTokenizer.from_pretrained(NAME)
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
-peers = decentral.torch.join(model, optimizer, exchange="mean")
+peers = decentral.torch.join(model, optimizer)
 
 plays = obtain("shakespeare", print).X.tobytes().decode("cp1252")
 test, plays = plays[-100_000:], plays[:-100_000]

@@ -34,21 +34,22 @@ class Digits(pl.LightningModule):
         return torch.optim.AdamW(self.parameters(), lr=1e-2)
 
 
-X, y = load_digits(return_X_y=True)
-X, y = torch.tensor(X / 16, dtype=torch.float32), torch.tensor(y)
-training = DataLoader(TensorDataset(X[:1497], y[:1497]), batch_size=32, shuffle=True)
-validation = DataLoader(TensorDataset(X[1497:], y[1497:]), batch_size=150)
+if __name__ == "__main__":  # The workers of a DataLoader import this file.
+    X, y = load_digits(return_X_y=True)
+    X, y = torch.tensor(X / 16, dtype=torch.float32), torch.tensor(y)
+    training = DataLoader(TensorDataset(X[:1497], y[:1497]), batch_size=32, shuffle=True)
+    validation = DataLoader(TensorDataset(X[1497:], y[1497:]), batch_size=150)
 
-torch.manual_seed(0)
-model = Digits()
-trainer = pl.Trainer(
-    strategy=DecentralStrategy(),  # in place of strategy="ddp"
-    default_root_dir="runs/lightning",
-    callbacks=[ModelCheckpoint("runs/lightning/checkpoints", save_last=True)],
-    max_epochs=4,
-    gradient_clip_val=1.0,
-    log_every_n_steps=10,
-)
-trainer.fit(model, training, validation, ckpt_path="last")
-(result,) = trainer.validate(model, validation, verbose=False)
-trainer.print(f"validation accuracy of the mean model: {result['accuracy']:.1%}")
+    torch.manual_seed(0)
+    model = Digits()
+    trainer = pl.Trainer(
+        strategy=DecentralStrategy(),  # in place of strategy="ddp"
+        default_root_dir="runs/lightning",
+        callbacks=[ModelCheckpoint("runs/lightning/checkpoints", save_last=True)],
+        max_epochs=4,
+        gradient_clip_val=1.0,
+        log_every_n_steps=10,
+    )
+    trainer.fit(model, training, validation, ckpt_path="last")
+    (result,) = trainer.validate(model, validation, verbose=False)
+    trainer.print(f"validation accuracy of the mean model: {result['accuracy']:.1%}")
