@@ -24,7 +24,7 @@ START = {"step_size": 0.002, "beta1": 0.9, "beta2": 0.999}
 """The betas are PyTorch's defaults."""
 CALLS: dict[str, dict[str, Any]] = {
     '`exchange="mean"`': {"exchange": "mean"},
-    "no arguments (`pairs`)": {},
+    '`algorithm="pairs"`': {},
     '`exchange="mean", parts=6, delay=2`': {"exchange": "mean", "parts": 6, "delay": 2},
 }
 

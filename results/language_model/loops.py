@@ -79,7 +79,7 @@ class Joined:
 
     def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, settings: Settings) -> None:
         self.module = model
-        keys = {key: settings[key] for key in JOIN_KEYS if key in settings}
+        keys = {key: settings[key] for key in JOIN_KEYS if key in settings} or {"algorithm": "pairs"}
         peers = decentral.torch.join(model, optimizer, **keys)
         self.mean_model = partial(peers.average, stale=True)
         self.save = peers.save

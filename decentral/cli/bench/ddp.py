@@ -6,7 +6,7 @@ The workload is a transformer of 12.6 M parameters with fused AdamW, on 128 toke
 s/step  The median interval between the times at which the last rank ends consecutive steps, after a warm-up. No barrier separates
         the steps, so an exchange that outlasts its step delays the next one. The ratios are of this column.
 mean    The time of all these steps, and of completing the last exchange, divided by their number.
-MB      What a rank sends per step, in the mean over all steps. A plain `join` runs "pairs", whose first exchanges need more bits.
+MB      What a rank sends per step, in the mean over all steps. The row "join" runs "pairs", whose first exchanges need more bits.
 copies  The peak resident memory from the creation of the model on, on the rank where it is largest, minus that of training alone,
         in copies of the model. It needs Linux and glibc.
 

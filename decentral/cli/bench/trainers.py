@@ -33,8 +33,8 @@ JOINS: dict[str, dict[str, Any]] = {
         "parts": 6,
         "delay": 2,
     },
-    "join": {},
-    "join, delay=True": {"delay": True},
+    "join": {"algorithm": "pairs"},
+    "join, delay=True": {"algorithm": "pairs", "delay": True},
     "join, primal-dual": {"algorithm": "primal-dual"},
 }
 VARIANTS = (ALONE, DDP, FP16, *COMPRESSED, POWER_SGD, *JOINS)
