@@ -27,10 +27,13 @@ def test_it_is_short_and_needs_no_settle():
 
 
 def test_with_the_feedback_of_form_a_it_has_the_values_and_the_models_of_its_parent(damped, tmp_path):
-    parent = decentral.run(decentral.configure(algorithm="lt-admm-cc", out=tmp_path, **JOB))
-    same = decentral.run(decentral.configure(algorithm=damped, feedback=1.0, out=tmp_path, **JOB))
+    """The target keeps the trials short. Near the optimum, the two would round to other levels of the quantizer."""
+    job = JOB | {"target": {"grad_norm_sq": 1e-4}, "out": tmp_path}
+    parent = decentral.run(decentral.configure(algorithm="lt-admm-cc", **job))
+    same = decentral.run(decentral.configure(algorithm=damped, feedback=1.0, **job))
     chosen, inherited = (read_run_record(outcome.folder).parameters for outcome in (parent, same))
     assert inherited == chosen | {"name": damped, "feedback": 1.0}
+    assert parent.record["sources"]["step_size"][0] == "search" and parent.rounds > 20
     assert np.allclose(same.x, parent.x, rtol=0, atol=1e-12)
     assert same.row["wire_bytes"] == parent.row["wire_bytes"]
 

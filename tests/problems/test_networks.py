@@ -39,7 +39,7 @@ def configured(folder: Path, model: str, table: dict[str, Any], **more: Any) -> 
 NETWORKS = [
     ("mlp", {"hidden": [32]}, 0.2, 60),
     ("cnn", {"width": 8, "hidden": 32}, 0.5, 100),
-    ("resnet18", {"width": 4}, 0.03, 60),
+    ("resnet18", {"width": 4}, 0.03, 120),
 ]
 
 
