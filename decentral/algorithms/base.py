@@ -402,6 +402,7 @@ def with_formulas(method: Any, facts: Facts) -> Any:
     """Return the result of the method's `tuned`. Raise ConfigError if a number is still "auto", or is out of its range."""
     ranges = open_ranges(method)
     tuned = method.tuned(facts)
+    require_algorithm(tuned)
     for field in fields(tuned):
         if is_auto(tuned, field.name) and _is_number(field.type):
             raise ConfigError(

@@ -89,7 +89,7 @@ def each[P, T](work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
         yield from map(work, parts)
         return
     with ThreadPoolExecutor(threads, initializer=partial(np.seterr, **np.geterr())) as pool:
-        yield from pool.map(work, parts, buffersize=threads)
+        yield from pool.map(work, parts, buffersize=threads - 1)  # beside the one that is awaited
 
 
 def device_of(v: Any) -> Any:

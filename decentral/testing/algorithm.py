@@ -300,18 +300,15 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
         >>> decentral.check_algorithm("lead", compressor={"name": "quantize"})  # or "my_method.py:Mine"
     """
     method = method_from(algorithm, parameters)
-    found = [
-        f"it has no method {name}" for name in ("tuned", "init", "round") if not callable(getattr(method, name, None))
-    ]
     if not dataclasses.is_dataclass(method):
-        found.append("the class is not a dataclass: add @dataclass and declare its configuration keys as fields")
-    if not found:
-        case = Case(method)
-        tuned = method.tuned(case.facts())
-        found = broken(
-            (_state, _deterministic, _layouts, _overlap, _resumes, _renumbering, _single_precision), tuned, case, rounds
-        )
-        found += broken((_progress,), tuned, case, converges_in)
+        advice = "the class is not a dataclass: add @dataclass and declare its configuration keys as fields"
+        raise ContractError(str(method.name), [advice])
+    case = Case(method)
+    tuned = method.tuned(case.facts())
+    require_algorithm(tuned)
+    checks = _state, _deterministic, _layouts, _overlap, _resumes, _renumbering, _single_precision
+    found = broken(checks, tuned, case, rounds)
+    found += broken((_progress,), tuned, case, converges_in)
     if found:
         raise ContractError(str(method.name), found)
 

@@ -20,7 +20,7 @@ from tests.algorithms.own_methods import Duck
 
 pytestmark = pytest.mark.core
 
-DIGESTS = {"Child": "c2b04990", "Derived": "f8604437"}
+DIGESTS = {"Child": "c2b04990"}
 """As computed by the release in which no built-in method derived from `Algorithm`. They cover the file's content."""
 
 
@@ -49,6 +49,7 @@ def test_a_class_without_the_base_is_refused_everywhere(tmp_path: Path) -> None:
     case = Case()
     for use in (
         lambda: decentral.run(configured("Duck", tmp_path)),
+        lambda: decentral.run(configured("Derived", tmp_path)),  # Its `tuned` returns a Duck.
         lambda: check_algorithm(Duck),
         lambda: decentral.Setup(Duck(0.1), case.alone(), None),
     ):

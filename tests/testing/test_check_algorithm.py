@@ -172,7 +172,6 @@ def test_what_was_sent_may_change() -> None:
         (Twice, "it exchanges 2 vectors per round, but declares vectors = 1"),
         (WrongRows, "is declared arcs, which needs 16 rows here, but has 6"),
         (WrongKind, 'rows of kind "rows"'),
-        (dict, "it has no method tuned"),
     ],
 )
 def test_broken(kind: Any, message: str) -> None:
