@@ -28,7 +28,7 @@ FOUR_BITS = 'algorithm.compressor = "quantize:4"\n'
 TOP_K = 'algorithm.compressor = "top-k:4"\n'
 RAND_K = 'algorithm.compressor = "rand-k:6"\n'
 TABLE = 'data = { path = "wards.csv", label = "ill", scale = "standard", intercept = true }\n'
-WIDE = 'data = { path = "words.libsvm", intercept = "free", sparse = %s }\n'
+WIDE = 'data = { path = "words.libsvm", intercept = "free", sparse = true }\n'
 PRECONDITIONED = "problem.precondition = true\n"
 PLAIN = "problem.precondition = false\n"
 AUTO_ROUNDS = """rounds = "auto"
@@ -53,8 +53,7 @@ METHODS = {
     "admm-free-intercept": SHORT + TABLE.replace("true", '"free"') + PLAIN + ADMM + EIGHT_BITS,
     "lead-svrg": SHORT + IRIS + LEAD + 'algorithm.estimator = { name = "svrg", batch = 2, every = 3 }\n',
     "rotated": SHORT + TABLE.replace("true", '"free"') + PRECONDITIONED + ADMM + EIGHT_BITS,
-    "preconditioned-wide": SHORT + WIDE % "false" + PRECONDITIONED + LEAD,
-    "preconditioned-sparse": SHORT + WIDE % "true" + PRECONDITIONED + LEAD,
+    "preconditioned-sparse": SHORT + WIDE + PRECONDITIONED + LEAD,
 }
 OTHERS = {
     "auto-rounds": AUTO_ROUNDS + TABLE + ADMM + FOUR_BITS + "published = true\n",
