@@ -10,8 +10,6 @@ Example:
         ...
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The exceptions of decentral, and helpers for their messages."""
 
-from __future__ import annotations
-
 import difflib
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """The resources of this process: its cores, the limits of its container, BLAS threads and the memory allocator."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import os

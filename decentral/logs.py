@@ -4,8 +4,6 @@ Modules log to children of the logger "decentral". A public function that takes 
 duration of the call, so no callback is passed further down.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import sys

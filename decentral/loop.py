@@ -9,8 +9,6 @@
 `rounds` is the only caller of a method's `round`: runs, previews, benchmarks, tuning and contract checks all use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, replace

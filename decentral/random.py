@@ -8,8 +8,6 @@ process and on many. The 64-bit key of the generator is the seed (low word, high
 Salmon, Moraes, Dror, Shaw. Parallel random numbers: as easy as 1, 2, 3. SC 2011.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any
 

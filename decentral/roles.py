@@ -6,8 +6,6 @@ The digest, the origin of a checkpoint, the choice of a run to continue and the 
 The keys of a component, such as a method or a data set, have the role of their table unless they declare another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto

@@ -9,8 +9,6 @@ its type; checkpoints, layout changes and tests read the kind and never guess it
     Samples   (S, ...)    one row per data sample of the own agents, agent after agent
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Collection, Iterable, Iterator

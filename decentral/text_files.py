@@ -1,7 +1,5 @@
 """Open a user's file as bytes or text. Its suffix gives the compression, and the user gives the encoding."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import re

@@ -3,8 +3,6 @@
 Run ``python docs/generate.py`` after changing a configuration key, a command or a method's docstring.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import inspect

@@ -4,8 +4,6 @@ Each linked file is added to the site below repository/: Markdown as a page, an 
 with one code block. A link to a missing file is a warning, which fails a strict build.
 """
 
-from __future__ import annotations
-
 import logging
 import posixpath
 import re

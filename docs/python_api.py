@@ -3,8 +3,6 @@
 Run ``python docs/python_api.py`` after changing one of them. A strict build of the manual fails if a page is stale.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path

@@ -12,8 +12,6 @@ the function NAME of that file returns the new Markdown. Its function `figures`,
 `launch/reproduce.sh` runs the studies and then this script.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

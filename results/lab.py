@@ -1,7 +1,5 @@
 """The emulated hosts of launch/lab.sh, for the scripts that measure on them. They run from the root of the repository."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

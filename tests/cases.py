@@ -1,7 +1,5 @@
 """The problems and the bare loop that the mathematical tests share."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import dataclass
 from typing import Any

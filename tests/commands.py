@@ -1,7 +1,5 @@
 """A small configuration, and the command line as a function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple

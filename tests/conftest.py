@@ -1,7 +1,5 @@
 """What all tests share: the rank in the id of a test, quiet ranks, a key for random tests, the option --strict-skips."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

@@ -3,8 +3,6 @@
 pytest's own ``--last-failed`` does not work on ranks: each would select other tests, and a job that is aborted stores nothing.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ A rank that waits inside MPI cannot be interrupted by an exception, so each rank
 A test that needs longer says so with ``@pytest.mark.time_limit(seconds)``. The limit includes its fixtures.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import threading
 from collections.abc import Generator

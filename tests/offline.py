@@ -1,7 +1,5 @@
 """No test reaches a publisher of data sets: neither from pytest's process nor from one that it starts."""
 
-from __future__ import annotations
-
 import functools
 import os
 import subprocess

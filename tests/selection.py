@@ -4,8 +4,6 @@ To save time, a file is imported only if its text has the marker, so write these
 ``-m core`` leaves out the tests marked `slow`, so that a module marked `core` can have exceptions.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ Any other skip is reported as a failure. The reports are changed in the process 
 workers and on MPI ranks.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

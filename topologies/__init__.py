@@ -15,8 +15,6 @@ networkx.Graph with nodes 0 … N−1. To add one, write the function and enter 
 families (`fixed`) are built without NetworkX. Those in `CHANGING` are time-varying: their edges depend on the round.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import re

@@ -1,7 +1,5 @@
 """The attributes that a graph file gives to its edges and nodes, such as bandwidth and speed."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

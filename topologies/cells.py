@@ -1,7 +1,5 @@
 """Split the text of a graph file into rows of cells: separators, quotes and comments."""
 
-from __future__ import annotations
-
 import ast
 import csv
 import re

@@ -1,7 +1,5 @@
 """Time-varying graph families; see `decentral.graph.time_varying`. Each `Graph` holds the union of the edges of all rounds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, combinations, zip_longest

@@ -1,7 +1,5 @@
 """Identify the columns of an edge table: the two endpoints, and an optional mask that marks rows as non-edges."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

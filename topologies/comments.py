@@ -1,7 +1,5 @@
 """Where the comment of a line starts. The marks #, % and { also occur in cells, as in 98%, #N/A and "Room # 4"."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Signs that a graph file means something other than what was read, even if its format is certain."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections import Counter

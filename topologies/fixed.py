@@ -7,8 +7,6 @@ two agents is one edge, and a ring of one agent is that agent.
 Runs use the latter, so that the ranks do not wait for NetworkX to be imported.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterable

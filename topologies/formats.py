@@ -1,7 +1,5 @@
 """Readers of the graph formats that declare their structure. Each returns the `Links` of a file."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """Graphs from files: find a file, and choose its reader by content and extension."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

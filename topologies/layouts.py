@@ -1,7 +1,5 @@
 """The readings of rows of cells as a matrix, as neighbor lists or as an edge index. Text, JSON and arrays share them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """From the nodes and links that a file lists to a `Graph`: numbering, merging, and the largest component."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

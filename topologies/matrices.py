@@ -1,7 +1,5 @@
 """Mixing matrices from files. They have the forms of adjacency matrices, and their rows are matched to agents by name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

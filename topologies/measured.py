@@ -1,7 +1,5 @@
 """Tables whose entries are measurements, such as a matrix of pings. Unlike in an adjacency matrix, 0 is a value."""
 
-from __future__ import annotations
-
 import re
 
 from decentral.errors import GraphError, listing

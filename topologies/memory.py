@@ -1,7 +1,5 @@
 """Estimates of the memory that reading a graph file takes, so that a file that is too large is refused first."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 

@@ -1,7 +1,5 @@
 """Random graph families. A graph depends only on the seed, and is redrawn until it is connected."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

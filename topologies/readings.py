@@ -1,7 +1,5 @@
 """The rule for files that do not declare their format: one reading must explain every cell, and no other may."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

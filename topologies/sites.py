@@ -1,7 +1,5 @@
 """A table of sites with their coordinates. As a network, every site has a link to every other."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

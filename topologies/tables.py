@@ -1,7 +1,5 @@
 """Find every reading of a text table: as neighbor lists, a matrix or edges. `readings.choose` decides among them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

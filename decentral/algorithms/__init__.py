@@ -3,8 +3,6 @@
 `load` finds one by name or by the path of a user's own class.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a method follows a schedule, a nonsmooth term and the mixing weights, and the messages about those that cannot."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral import algorithms

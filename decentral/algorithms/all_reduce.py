@@ -48,8 +48,6 @@ References:
     Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019 (AdamW).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Which key of a method amplifies the errors of its compressor."""
 
-from __future__ import annotations
-
 from decentral.algorithms.base import Algorithm, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.stability import typical_variance

@@ -4,8 +4,6 @@ A method is a frozen dataclass of hyperparameters, and its state is a dataclass 
 only a `Neighborhood` for messages and an `Oracle` for gradients.
 """
 
-from __future__ import annotations
-
 import sys
 from abc import abstractmethod
 from collections.abc import Mapping

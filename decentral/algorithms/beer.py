@@ -39,8 +39,6 @@ References:
     compression. NeurIPS 2022. arXiv 2201.13320. Algorithm 1.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import ClassVar
 

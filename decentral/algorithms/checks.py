@@ -1,7 +1,5 @@
 """Checks that methods share: `check_*` raise ConfigError, and `warn_*` return warnings for `Algorithm.check`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.algorithms.family import own_annotations

@@ -40,8 +40,6 @@ References:
     ICML 2019. arXiv 1902.00340. Algorithm 2.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar
 

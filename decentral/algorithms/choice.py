@@ -1,7 +1,5 @@
 """The record of a choice: each value of the table [algorithm] with its source, and what the run may expect of them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -4,8 +4,6 @@ T cohorts of K rounds cost (c₁ K + c₂) T, where c₁ is ``time.t_c`` and c�
 Cohort squeeze. arXiv 2406.01115). The hub forms the same mean as a server would, so the hierarchy changes costs and no iterate.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.errors import ConfigError

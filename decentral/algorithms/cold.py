@@ -42,8 +42,6 @@ References:
     IEEE TAC 2023. arXiv 2105.06697.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

@@ -7,8 +7,6 @@ The array operations here define the results. With `eden`, kernels/common_model.
 without temporaries. On a GPU, all arrays stay there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property

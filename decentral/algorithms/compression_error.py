@@ -4,8 +4,6 @@ A compressor declares only its worst case. Scaled signs keep at least 1/d of a v
 typical one. So a run measures the error on its own vectors. Without a measurement, the declared constants apply.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.algorithms.facts import Facts

@@ -34,8 +34,6 @@ References:
     Nedić, Ozdaglar. Distributed subgradient methods for multi-agent optimization. IEEE TAC 2009.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar
 

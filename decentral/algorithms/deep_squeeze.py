@@ -33,8 +33,6 @@ References:
     Tang et al. DeepSqueeze: decentralization meets error-compensated compression. arXiv 1907.07346.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """A delay of D steps: an exchange is applied after D more gradients, and travels while they are computed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.algorithms.base import local_steps_of

@@ -58,8 +58,6 @@ References:
     Douillard et al. Streaming DiLoCo with overlapping communication: towards a distributed free lunch. 2025. arXiv 2501.18512.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar, Literal, Self
 

@@ -52,8 +52,6 @@ References:
     arXiv 2201.03930. Algorithms 1, 2, 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import ClassVar

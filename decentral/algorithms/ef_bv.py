@@ -40,8 +40,6 @@ References:
     Mishchenko, Gorbunov, Takáč, Richtárik. Distributed learning with compressed gradient differences. arXiv 1901.09269.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import sqrt
 from typing import ClassVar

@@ -38,8 +38,6 @@ References:
     Tang, Lian, Yan, Zhang, Liu. D²: Decentralized training over decentralized data. ICML 2018.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import ClassVar
 

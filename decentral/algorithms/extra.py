@@ -40,8 +40,6 @@ References:
     Shi, Ling, Wu, Yin. A proximal gradient algorithm for decentralized composite optimization. IEEE TSP 2015.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

@@ -20,8 +20,6 @@ is sent. (1) needs only the inner products of the newest change with the others,
 Walker, Ni. Anderson acceleration for fixed-point iterations. SIAM J. Numer. Anal. 2011.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from dataclasses import dataclass, fields, make_dataclass

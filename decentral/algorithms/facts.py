@@ -1,7 +1,5 @@
 """What "auto" step sizes are computed from: constants of the problem, the graph, the mixing matrix, the compressor."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The built-in classes from which a user's method derives, and what it has changed of them."""
 
-from __future__ import annotations
-
 from annotationlib import Format, get_annotations
 from typing import Any
 

@@ -46,8 +46,6 @@ References:
     arXiv 2403.09904.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 

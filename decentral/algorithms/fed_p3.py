@@ -49,8 +49,6 @@ References:
     Bun, Steinke. Concentrated differential privacy: simplifications, extensions, and lower bounds. TCC 2016. arXiv 1605.02065.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Why the error of a run stops falling at constant step sizes. Only causes that its configuration has are named."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.algorithms.base import compressor_of, local_steps_of

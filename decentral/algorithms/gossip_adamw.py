@@ -52,8 +52,6 @@ References:
     Koloskova, Stich, Jaggi. ICML 2019. arXiv 1902.00340 (CHOCO-SGD).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import sqrt
 from typing import Annotated, ClassVar

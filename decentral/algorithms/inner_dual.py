@@ -3,8 +3,6 @@
 It computes their equations (1) to (4). Under `join`, the script's optimizer takes its place; see `torch/loop/optimizer/dual.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import sqrt

@@ -23,8 +23,6 @@ Special cases:
     With one agent, the method is gradient descent.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

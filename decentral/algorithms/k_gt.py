@@ -36,8 +36,6 @@ References:
     Liu, Lin, Koloskova, Stich. Decentralized gradient tracking with local steps. Optimization Methods and Software 2025.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

@@ -46,8 +46,6 @@ References:
     Li, Wang. FedMD: heterogenous federated learning via model distillation. 2019. arXiv 1910.03581.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

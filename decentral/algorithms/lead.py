@@ -61,8 +61,6 @@ References:
     Li, Liu, Tang, Yan, Yuan. Decentralized composite optimization with compression. arXiv 2108.04448.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

@@ -36,8 +36,6 @@ References:
     Alghunaim. Local exact-diffusion for decentralized optimization and learning. IEEE TAC 2024. arXiv 2302.00620.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

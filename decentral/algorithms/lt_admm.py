@@ -51,8 +51,6 @@ References:
     Ren, Bastianello, Johansson, Parisini. Communication-efficient stochastic distributed learning. arXiv 2501.13516.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import inf

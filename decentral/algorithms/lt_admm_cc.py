@@ -113,8 +113,6 @@ References:
     The review is at themoonlight.io/zh/review/jointly-computation-and-communication-efficient-distributed-learning.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

@@ -111,8 +111,6 @@ References:
     Douillard et al. Streaming DiLoCo. 2025. arXiv 2501.18512 (parts, for a global mean).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import floor, inf

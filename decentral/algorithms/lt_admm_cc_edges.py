@@ -3,8 +3,6 @@
 Each part works in place, in one pass over the arcs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 

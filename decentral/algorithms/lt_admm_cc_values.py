@@ -1,7 +1,5 @@
 """The values of LT-ADMM-CC's keys on "auto", and its warnings. `chosen_update` alone decides the edge update."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import nan, sqrt
 from typing import NamedTuple

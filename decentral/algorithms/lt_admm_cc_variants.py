@@ -3,8 +3,6 @@
 Forms B to D keep the edge variables of form A, and derive their first state from its one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

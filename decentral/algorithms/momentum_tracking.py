@@ -41,8 +41,6 @@ References:
     TMLR 2023.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar
 

@@ -46,8 +46,6 @@ References:
     arXiv 2506.10911.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

@@ -6,8 +6,6 @@
 `all_reduce` describes the keys. Here λ is `weight_decay`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Literal, Self
 

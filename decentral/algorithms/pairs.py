@@ -78,8 +78,6 @@ References:
     Wang, Sahu, Yang, Joshi, Kar. MATCHA: speeding up decentralized SGD via matching decomposition sampling. arXiv 1905.09435.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import lru_cache

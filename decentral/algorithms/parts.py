@@ -3,8 +3,6 @@
 A part is a range of consecutive parameters. It consists of whole blocks, and the parts differ by at most one block.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral import algorithms

@@ -48,8 +48,6 @@ References:
     NeurIPS 2020. arXiv 2008.01425.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

@@ -69,8 +69,6 @@ References:
     Ren, Bastianello, Johansson, Parisini. 2025. arXiv 2508.15509 (LT-ADMM-CC).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import sqrt
 from typing import ClassVar

@@ -38,8 +38,6 @@ References:
     Guo, Alghunaim, Yuan, Condat, Cao. Revisiting decentralized ProxSkip. arXiv 2310.07983.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import sqrt
 from typing import ClassVar

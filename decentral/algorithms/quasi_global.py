@@ -40,8 +40,6 @@ References:
     arXiv 2102.04761.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar
 

@@ -37,8 +37,6 @@ References:
     NeurIPS 2021. Algorithm 1.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import sqrt
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """The compressors and the arrays that `primal_dual` and `lt_admm_cc_adamw` share. Both keep replicas of the neighbors' models."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from decentral.algorithms.base import Codec

@@ -1,7 +1,5 @@
 """Parameters of a user's method that have the name of a member of `Algorithm`, and would be read as that member."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from typing import Any
 

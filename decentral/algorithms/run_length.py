@@ -1,7 +1,5 @@
 """The length of a run, and the rounds that have a row in its trace."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass

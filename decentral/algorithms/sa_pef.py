@@ -42,8 +42,6 @@ References:
     Sahu et al. Rethinking gradient sparsification as total error minimization. NeurIPS 2021: bounded errors.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

@@ -49,8 +49,6 @@ References:
     arXiv 2305.13170.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

@@ -45,8 +45,6 @@ References:
     Mishchenko, Malinovsky, Stich, Richtárik. ProxSkip. ICML 2022. arXiv 2202.09357. Algorithm 2.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import log1p, sqrt
 from typing import Any, ClassVar

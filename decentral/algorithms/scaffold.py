@@ -39,8 +39,6 @@ References:
     ICML 2020. arXiv 1910.06378.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar, Literal
 

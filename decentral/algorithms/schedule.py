@@ -1,7 +1,5 @@
 """The table [schedule], which changes the step size of any method from round to round. `loop.rounds` applies it."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The range of a method's own key, such as a momentum weight, and how the search moves within it."""
 
-from __future__ import annotations
-
 import math
 from numbers import Real
 from typing import Any, NamedTuple

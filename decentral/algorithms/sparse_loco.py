@@ -48,8 +48,6 @@ References:
     Sarfi, Thérien, Lidin, Belilovsky. Communication efficient LLM pre-training with SparseLoCo. 2025. arXiv 2508.15706.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 

@@ -49,8 +49,6 @@ References:
     Barzilai, Borwein. Two-point step size gradient methods. IMA J. Numer. Anal. 1988.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Literal
 

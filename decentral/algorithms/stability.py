@@ -9,8 +9,6 @@ errors of ω times that size, where ω is the relative variance of the compresso
 The gain rises with the step size of the mixing. The formulas use up only the share `MARGIN` of the room that (1) leaves.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from enum import Enum, auto

@@ -37,8 +37,6 @@ References:
     Di Lorenzo, Scutari. NEXT. IEEE TSIPN 2016.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

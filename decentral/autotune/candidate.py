@@ -1,7 +1,5 @@
 """The result of a search: values for the keys on "auto", or the reason why it has none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum

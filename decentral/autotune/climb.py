@@ -6,8 +6,6 @@ Trials run the method itself, and start from its formulas.
 2. Long trials vary one key at a time.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ It multiplies the best values so far by one move after another. A move that wins
 has lost, the shorter moves of the next stage follow. Callers differ in their scorer, their directions and their budget.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise

@@ -9,8 +9,6 @@ If no search counts rounds, as for a neural network, only 8 bits and no compress
 taken to be equal.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The steps that fill a `Choice`. Each enters values with their source, and a later step may replace those of an earlier one."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

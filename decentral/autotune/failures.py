@@ -1,7 +1,5 @@
 """Let a trial on the ranks fail without ending the job: errors are noted, until all ranks can stop together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """A method's own formulas for its keys on "auto". Every chooser calls them here, where the ceilings cap them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Any

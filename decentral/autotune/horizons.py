@@ -4,8 +4,6 @@ The starts are screened, and `compass.search` moves on from the best. If its win
 trials follow. At last, other random draws must confirm it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

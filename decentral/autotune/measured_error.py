@@ -1,7 +1,5 @@
 """Measure the error that a method's compressor makes, for the formulas behind "auto"."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import fields, replace
 from typing import Any

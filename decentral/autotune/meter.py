@@ -1,7 +1,5 @@
 """Measure how far the models of a trial are from the run's target."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass

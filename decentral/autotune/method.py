@@ -1,7 +1,5 @@
 """The type of a method within this package."""
 
-from __future__ import annotations
-
 from dataclasses import Field
 from typing import Any, ClassVar, Protocol, Self, cast
 

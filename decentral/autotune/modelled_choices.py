@@ -1,7 +1,5 @@
 """The choices that minimize a run's modelled time: its compressor, and keys such as local_steps."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import Any, cast

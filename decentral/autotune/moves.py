@@ -1,7 +1,5 @@
 """Where a search by complete runs starts, and in which directions it moves. They are the same for all methods."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from itertools import combinations, product

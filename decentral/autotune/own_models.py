@@ -3,8 +3,6 @@
 The mean model would not do: it can be good while the agents oscillate around it, or never mix.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from enum import IntEnum, auto

@@ -3,8 +3,6 @@
 `make_plan` alone decides this. It runs no trial, and gives the same plan on any number of ranks.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

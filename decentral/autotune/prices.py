@@ -5,8 +5,6 @@ the problem and the number of gradients, so methods with the same iterates get t
 measured on one core of an AMD EPYC.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import NamedTuple

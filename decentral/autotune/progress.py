@@ -1,7 +1,5 @@
 """Tell the user that a long search is alive, and how to skip it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

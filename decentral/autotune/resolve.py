@@ -1,7 +1,5 @@
 """Replace every "auto" of a method by a value. `_choose` lists the steps, and `Draft` has them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

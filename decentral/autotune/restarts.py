@@ -1,7 +1,5 @@
 """The order of a run's restarts: the steps of `safer`, and once the method's fallback."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """The seconds of a round: measured on the run's ranks, or modelled on a network."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Each key has one divisor, which is largest for the key that amplifies the error.
 they end where no value exceeds the method's formulas. Each further step shortens the step size tenfold.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import replace

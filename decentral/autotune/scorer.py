@@ -4,8 +4,6 @@ It ends at the target, at divergence, or once it is behind the best trial. One t
 ranked by its error.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ If the budget pays for enough rounds, the trials run on the problem. Otherwise t
 from its best values on the problem only if a few complete runs are affordable there.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

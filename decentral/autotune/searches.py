@@ -1,7 +1,5 @@
 """Run the plan of a setup once, on rank 0 or on all ranks, and keep its result."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

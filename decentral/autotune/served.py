@@ -4,8 +4,6 @@ Rank 0 sends each agent a row with a request and a point. The agent's rank answe
 never with that of a minibatch, which would reveal its samples. A single process runs the same code, so it finds the same values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy

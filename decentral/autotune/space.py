@@ -5,8 +5,6 @@ the method's formulas, so all step sizes change in their proportions. The other 
 or move them within their `SearchRange`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -11,8 +11,6 @@ Krylov vectors of the mean Hessian. Hessian-vector products are finite differenc
 The surrogate's zero is the start of the trials. On a nonconvex loss, the optimum is the local one that L-BFGS approaches.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What a search on rank 0 is about, and the surrogate that is fitted to it."""
 
-from __future__ import annotations
-
 import bisect
 import math
 from collections.abc import Mapping

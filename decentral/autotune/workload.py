@@ -17,8 +17,6 @@ error itself falls at this rate per round. The second keeps the steps stable in 
 smoothness of a sample. A short step has the room 1 for noise, and one near its stability limit has less.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple

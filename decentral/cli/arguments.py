@@ -1,7 +1,5 @@
 """An argument parser whose errors suggest a fix, and whose help ends with examples."""
 
-from __future__ import annotations
-
 import argparse
 import ast
 import re

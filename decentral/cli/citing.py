@@ -1,7 +1,5 @@
 """`decentral cite`: the BibTeX entries of methods, runs and studies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from decentral import algorithms

@@ -3,8 +3,6 @@
 Each imports what it needs, so that `decentral --help` is quick and `study` can set the BLAS variables before NumPy loads.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The command `compare`, and the options that `report` shares with it. It imports late, like `commands`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from argparse import Action, ArgumentParser, Namespace

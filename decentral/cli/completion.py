@@ -1,7 +1,5 @@
 """`decentral completion`: the script with which a shell completes commands, options and file names."""
 
-from __future__ import annotations
-
 import argparse
 
 import shtab

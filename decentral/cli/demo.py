@@ -4,8 +4,6 @@ All methods use SAGA and rounds = "auto", and send 8 bits per entry with error f
 `decentral run`, whose command and output are in NAME.log of the output folder.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

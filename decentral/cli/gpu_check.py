@@ -1,7 +1,5 @@
 """`decentral check --gpu`: the CUDA kernels against the CPU, and their times, in a report without host names, user names or paths."""
 
-from __future__ import annotations
-
 import platform
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The overview that `decentral --help` prints, and the examples that end the help of each command."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 GROUPS = {

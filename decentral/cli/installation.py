@@ -1,7 +1,5 @@
 """`decentral check`: installed versions and a self-test."""
 
-from __future__ import annotations
-
 import os
 import platform
 import tempfile

@@ -1,7 +1,5 @@
 """The output of `decentral list` and `decentral data`."""
 
-from __future__ import annotations
-
 import shutil
 import textwrap
 from collections.abc import Callable, Iterable, Iterator

@@ -4,8 +4,6 @@ One agent computes one gradient, which shows what PyTorch needs. Two agents run 
 which shows its state and its messages.
 """
 
-from __future__ import annotations
-
 import resource
 import sys
 from contextlib import suppress

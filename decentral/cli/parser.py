@@ -3,8 +3,6 @@
 Exit status: 0 success; 1 the run failed or diverged; 2 invalid input; 130 or 143 stopped by Ctrl-C or SIGTERM (resumable).
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import io

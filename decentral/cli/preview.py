@@ -1,7 +1,5 @@
 """`decentral show`: describe a configuration without running it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The lines of `decentral show` with the modelled seconds of a run."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

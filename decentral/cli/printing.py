@@ -1,7 +1,5 @@
 """The terminal output of a run: header, progress and outcome."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import math

@@ -1,7 +1,5 @@
 """Predict the memory, the traffic and the disk space of a rank, without holding the states of all agents."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass

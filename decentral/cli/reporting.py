@@ -1,7 +1,5 @@
 """The command `report`. It imports late, like `commands`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from argparse import ArgumentParser, Namespace

@@ -1,7 +1,5 @@
 """`decentral init`: a commented configuration, or a job script for Slurm, to start from."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Run a study with its progress and outcome printed, from the command line or from Python."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

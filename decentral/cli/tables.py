@@ -1,7 +1,5 @@
 """The tables and closing lines of `study`, `tune` and `prune`."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections import Counter

@@ -1,7 +1,5 @@
 """The registry of compressors. `NAMES` lists them, and `base.Compressor` defines their interface."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

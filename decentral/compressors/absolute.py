@@ -15,8 +15,6 @@ Larger entries are clipped to the last level, and `saturated` counts them.
 The payload of a row is its b-bit codes, in the tiles that `grid` describes. On a CPU, NumPy packs them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar, Literal
 

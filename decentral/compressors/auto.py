@@ -1,7 +1,5 @@
 """The placeholder for `compressor = "auto"`, which `decentral.autotune.compression` resolves when a run starts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The base class of compressors, and shared helpers for bit streams and float32 scales."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Protocol
 
 import numpy as np

@@ -16,8 +16,6 @@ The contraction constant δ is the smallest kept fraction of any block times the
 planes do not increase the error. Typical vectors lose far less than this bound allows.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

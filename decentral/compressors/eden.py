@@ -1,7 +1,5 @@
 """The rotated quantizer. `rotated` specifies its arithmetic and its wire format."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise

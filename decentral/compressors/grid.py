@@ -34,8 +34,6 @@ tile form one bit stream. For example, d = 100 and b = 2 take 4 + 25 bytes. The 
 range, and clips a code above 2L to 2L.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import cached_property, lru_cache

@@ -1,7 +1,5 @@
 """No compression."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

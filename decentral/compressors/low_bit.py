@@ -11,8 +11,6 @@ For n entries that share a scale, δ = κ(2 − κ)/n. If c is the level nearest
 κm(2|v| − κm), which sums to κ(2 − κ) n m² = κ(2 − κ)‖v‖₁²/n. A vector with a single nonzero entry is the worst case.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

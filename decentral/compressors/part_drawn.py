@@ -1,7 +1,5 @@
 """Sparsifiers that select entries partly by magnitude and partly at random: comp-(k, k') and mix-(k, k')."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

@@ -22,8 +22,6 @@ their length depends on the data. The lower bound for any code of fixed length i
 Elias. Efficient storage and retrieval by content and address of static files. JACM 1974; Fano 1971.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any

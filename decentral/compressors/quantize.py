@@ -1,7 +1,5 @@
 """The b-bit quantizer."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import lru_cache

@@ -17,8 +17,6 @@ All are little-endian. The highest bit of a code is the sign, and the others are
 All arithmetic is float32, on v/HEADROOM. Subnormal intermediate results cost precision below about 2^-100.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral import kernels

@@ -1,7 +1,5 @@
 """Apply a compressor in place to some columns of several rows, which are not contiguous in memory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -4,8 +4,6 @@ The payload of a row is the scale, then ceil(d/8) bytes of signs, lowest bit fir
 of zeros has scale 0 and decodes to zeros.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

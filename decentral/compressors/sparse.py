@@ -4,8 +4,6 @@ Values are sent in the dtype of the state, unless they are quantized. Indices ("
 coded by `places`. Rand-k instead sends a 4-byte seed from which the receiver draws them again, if that is shorter.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 

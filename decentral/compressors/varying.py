@@ -6,8 +6,6 @@ rows of a fixed length, so only federated methods can use these compressors (see
 the CPU.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache

@@ -5,8 +5,6 @@ owner = split(dataset, agents=8, seed=7, name="sorted")     # (rows,) agent of e
 X, y, ptr = partition(dataset, owner, own_agents=[3])       # what one process needs
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The functions take the summaries of all sites in agent order, so that all ranks compute identical results.
 """
 
-from __future__ import annotations
-
 import json
 import unicodedata
 from collections import Counter

@@ -1,7 +1,5 @@
 """Check and hash samples that are given as Python objects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from decimal import Decimal
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Read byte strings, in which HDF5 and other binary formats return their text, as UTF-8."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The words with which a cell calls its row a total. `totals` checks whether the row's numbers agree."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from enum import StrEnum

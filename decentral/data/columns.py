@@ -1,7 +1,5 @@
 """Turn a typed table into samples: give its columns their roles, settle their gaps, and refuse what is unclear."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from functools import partial

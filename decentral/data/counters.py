@@ -1,7 +1,5 @@
 """Leave out a counter with a bare name, such as "id". Refuse other columns that count or identify the rows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The `Dataset` class, and the options that all data sets share, such as classes, rows, scale and intercept."""
 
-from __future__ import annotations
-
 import json
 import unicodedata
 from collections.abc import Callable, Sequence

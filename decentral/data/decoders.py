@@ -1,7 +1,5 @@
 """Decode the named data sets from package archives or scikit-learn into X, in the smallest exact dtype, and labels."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import io

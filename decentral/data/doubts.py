@@ -1,7 +1,5 @@
 """Heuristics that detect a probable misreading of a table. They report evidence, and the caller decides what to do."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

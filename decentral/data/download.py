@@ -1,7 +1,5 @@
 """Download archives from a package index with its client, without installing, importing or running their content."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Name the agents that should have their own training data, and have the same."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ An *input* describes how a column is encoded, as in `Dataset.inputs`. It has a "
 a feature each, or "boolean", or the "mean" that fills its gaps.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Sequence

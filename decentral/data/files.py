@@ -1,7 +1,5 @@
 """The user's own data: a table, .npz, .npy, or LibSVM text."""
 
-from __future__ import annotations
-
 import re
 import zipfile
 from collections.abc import Mapping

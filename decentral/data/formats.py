@@ -1,7 +1,5 @@
 """Decode a publisher's unpacked files into the same arrays that `decoders` produces for the data set."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from pathlib import Path

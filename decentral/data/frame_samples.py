@@ -1,7 +1,5 @@
 """A user's frame with the keys of [data]. It is read as a table, unless it is only a matrix."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

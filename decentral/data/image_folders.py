@@ -1,7 +1,5 @@
 """List a folder of images, for its reader and for the digests that stand for it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

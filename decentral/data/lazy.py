@@ -3,8 +3,6 @@
 The functions also take arrays, and give the same bits for both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
 from functools import reduce

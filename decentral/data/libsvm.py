@@ -1,7 +1,5 @@
 """A streaming reader of LibSVM text: lines ``label index:value index:value ...``, in which what follows # is ignored."""
 
-from __future__ import annotations
-
 import re
 from array import array
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """How much memory reading the data may take, and estimates of what a file needs before it is read."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

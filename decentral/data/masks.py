@@ -1,7 +1,5 @@
 """Refuse entries that are marked as absent. `numpy.asarray` drops a mask, and exposes the fill values under it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

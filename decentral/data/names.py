@@ -1,7 +1,5 @@
 """Find text columns that hold names or identifiers. They must be left out, or declared as categorical."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Match the values of a column to the nodes of the graph, by name."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Samples in an .npz file: X and y, or the arrays of `scipy.sparse.save_npz` in place of X. Or two .npy files."""
 
-from __future__ import annotations
-
 import math
 import struct
 import zipfile

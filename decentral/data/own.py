@@ -11,8 +11,6 @@ A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that
     data = { name = "datasets:load_dataset", params = { path = "ylecun/mnist" } }
 """
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import Callable, Iterator, Mapping

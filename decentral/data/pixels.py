@@ -1,7 +1,5 @@
 """Read the pixels of images at their own depth. The `unit` of an image is its value of white, or 1 if it has none."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The arrays or the frame that a script passes on each rank with data.per_rank. They stand for the agent's file."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field

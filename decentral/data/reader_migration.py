@@ -5,8 +5,6 @@ Here a column "agent" is a feature, "NA" may be a class, and a first line with a
 configuration names a column. The file is not validated again, because version 0.1.0 accepted the same bytes.
 """
 
-from __future__ import annotations
-
 import csv
 from pathlib import Path
 

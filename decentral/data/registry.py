@@ -1,7 +1,5 @@
 """The named data sets, with their sources, shapes and checksums."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -1,7 +1,5 @@
 """The steps in which the readings of a table by different versions differ. `table_migration` has the earlier ones."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from pathlib import Path
 

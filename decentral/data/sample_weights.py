@@ -1,7 +1,5 @@
 """The weights of ``data.sample_weight``. A row with the weight 2 counts like two rows, and one with 0 like none."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

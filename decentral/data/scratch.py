@@ -1,7 +1,5 @@
 """Arrays in temporary files. The system can page them out, and the ranks of a host can share them."""
 
-from __future__ import annotations
-
 import math
 import mmap
 import os

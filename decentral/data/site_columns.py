@@ -1,7 +1,5 @@
 """Apply the rules for row numbers and names to the tables of all sites together. The functions are COLLECTIVE."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any

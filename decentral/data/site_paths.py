@@ -1,7 +1,5 @@
 """Map nodes to their files when data.path is a pattern such as "clients/{agent}.csv"."""
 
-from __future__ import annotations
-
 import os
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """Exchange the summaries of the sites, so that no rank holds an entry for each feature of each site."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

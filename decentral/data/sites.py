@@ -4,8 +4,6 @@ Each rank reads only the files of its agents and shares only summaries. docs/dat
 in step with this module.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

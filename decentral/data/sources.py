@@ -1,7 +1,5 @@
 """Where a named set is taken from: its publisher, the package index, a mirror, or files that the user has downloaded."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from fnmatch import fnmatch

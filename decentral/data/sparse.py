@@ -4,8 +4,6 @@ Sparse samples are a `scipy.sparse.csr_array` of float64 with sorted indices and
 only for sparse data. Large matrices are processed in blocks of rows, and the results are in temporary files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """Partition the rows of a data set among agents. Each split is a deterministic function of the seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

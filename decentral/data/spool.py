@@ -1,7 +1,5 @@
 """Containers for what a reader has parsed so far. Beyond `lazy.SMALL` bytes, their content is in a temporary file."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from array import array

@@ -3,8 +3,6 @@
 A sparse set has the three arrays of CSR in the place of X.npy, and their checksum in crc.npy.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable, Iterator, Sequence

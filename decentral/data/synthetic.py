@@ -1,7 +1,5 @@
 """Heterogeneous data for logistic regression."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.data import scratch

@@ -1,7 +1,5 @@
 """Infer the layout of a delimited text file: its delimiter, title rows, header and comments."""
 
-from __future__ import annotations
-
 import csv
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Open the binary files of tables: Parquet, workbooks, and the copy that a run keeps of a frame."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

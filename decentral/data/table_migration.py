@@ -1,7 +1,5 @@
 """Read a table as an earlier version did. A run that one of them began continues with the same rows and features."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """What every source of a table offers: the names of its columns, warnings, and the columns as a typed table."""
 
-from __future__ import annotations
-
 import json
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """Cut text into samples for next-character prediction, grouped by the role that speaks it."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.data.dataset import Raw

@@ -1,7 +1,5 @@
 """Hold a block of a text table by column. NumPy parses a regular block at once, which is faster than row by row."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Collect the rows of a text table into typed columns. Settle its decimal mark."""
 
-from __future__ import annotations
-
 import re
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence

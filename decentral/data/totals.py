@@ -1,7 +1,5 @@
 """Leave out a row that is called a total and holds the sums. Refuse other rows that look like totals."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Any

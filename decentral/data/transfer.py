@@ -1,7 +1,5 @@
 """One file from a web server. Proxies and trusted certificates come from the environment, and no login is sent."""
 
-from __future__ import annotations
-
 import ssl
 import string
 import time

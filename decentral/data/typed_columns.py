@@ -1,7 +1,5 @@
 """The frames of pandas, polars and pyarrow as sources of a typed table. narwhals reads their types and their nulls."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Collection, Iterable, MutableMapping, Sequence

@@ -1,7 +1,5 @@
 """The columns of a typed table. Text files, workbooks, Parquet files and frames all become one, and `encoder` makes features of it."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable, Sequence

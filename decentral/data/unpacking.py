@@ -1,7 +1,5 @@
 """Find the files of a named set among downloaded files, and unpack them under fixed names."""
 
-from __future__ import annotations
-
 import lzma
 import os
 import re

@@ -3,8 +3,6 @@
 A local optimizer takes several steps from x and returns x minus the result, so "auto" means a step_size of 1.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.errors import ConfigError

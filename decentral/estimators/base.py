@@ -1,7 +1,5 @@
 """The interface of gradient estimators, their memory, and minibatch sampling."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
 

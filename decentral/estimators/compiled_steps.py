@@ -1,7 +1,5 @@
 """The call of the kernel that makes the local steps of a linear model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Estimators that run a local optimizer, and return its displacement in place of a gradient."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Annotated, Any, ClassVar
 

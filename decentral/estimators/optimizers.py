@@ -6,8 +6,6 @@
 Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019. s is the root of what they call v.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Local gradients as an algorithm sees them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The SAGA gradient estimator."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import ClassVar
 

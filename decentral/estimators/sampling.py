@@ -7,8 +7,6 @@ The step size is then limited by the largest w_h L_h, which is at most three tim
 Needell, Srebro, Ward. Stochastic gradient descent, weighted sampling, and the randomized Kaczmarz algorithm. NeurIPS 2014.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """The factor on each agent's gradient: its weight in the pooled loss, divided by its mass in the graph."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Full and minibatch gradients."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import ClassVar
 

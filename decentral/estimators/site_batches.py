@@ -4,8 +4,6 @@ The configuration has a list by the agents' ids, or `proportional`. The set-up t
 each remaining agent. Each gradient is the mean over the agent's own batch, so the optimum does not depend on the sizes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

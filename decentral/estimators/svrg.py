@@ -1,7 +1,5 @@
 """The SVRG gradient estimator and its loopless form."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Literal, cast
 

@@ -5,8 +5,6 @@ restored with it, and every trial of a step size has its own. Trials for compres
 "kta" use batch statistics. The two gradients of an SVRG step share their augmentation and dropout masks.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """From the tables of a configuration to a graph, a mixing matrix, data and local losses."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Any

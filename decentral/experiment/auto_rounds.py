@@ -3,8 +3,6 @@
 An open key is absent from the experiment's table [algorithm], which otherwise has all defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

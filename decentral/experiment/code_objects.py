@@ -1,7 +1,5 @@
 """The names that a configuration has for classes and functions, and the tables of components."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Turn arrays or a frame into a file and the table [data] that names it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

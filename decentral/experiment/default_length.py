@@ -4,8 +4,6 @@ An exact method on one's own linear data gets the target of `decentral init`, be
 are accurate. Any other run makes 1,000 rounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

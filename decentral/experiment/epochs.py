@@ -1,7 +1,5 @@
 """The key `epochs`, which becomes a number of rounds once the agents' samples are known."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

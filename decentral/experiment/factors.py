@@ -1,7 +1,5 @@
 """The key `algorithm.factors`, which multiplies values of the method after "auto" has chosen them, and the key `sweep`."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import fields

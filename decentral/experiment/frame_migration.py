@@ -1,7 +1,5 @@
 """Find the copy that a version up to 0.16.0 has made of a frame. It was CSV text, and its digest names the run's folder."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from pathlib import Path
 from typing import Any

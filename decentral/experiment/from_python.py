@@ -10,8 +10,6 @@ from a file: it has a digest, it can be resumed, also under MPI, and its run fol
 in the same working directory.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Data frames of pandas, polars or Arrow that hold a graph: a matrix with labels, or a table of edges."""
 
-from __future__ import annotations
-
 import csv
 import io
 from typing import Any

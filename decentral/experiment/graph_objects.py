@@ -3,8 +3,6 @@
 The file keeps the names of the nodes, so that rows of data and of weights find their nodes as with a file of the user.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -3,8 +3,6 @@
 `python -m decentral` and scripts put their folder first on `sys.path`, and that folder may have a `topologies.py`.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from importlib.util import find_spec, module_from_spec, spec_from_file_location

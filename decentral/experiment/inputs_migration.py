@@ -4,8 +4,6 @@ These releases listed a folder of images one level deep, with hidden files. They
 of its code, and made 1,000 rounds if a configuration had neither a length nor a target.
 """
 
-from __future__ import annotations
-
 import re
 from copy import copy
 from pathlib import Path

@@ -4,8 +4,6 @@ A `title` spells the mark out: "LEAD (variant: 5 local steps)". Tables and figur
 and explain the symbol below.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, replace

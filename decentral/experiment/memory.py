@@ -1,7 +1,5 @@
 """Estimate the memory that a configuration needs, and compare it with the available memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral import data, problems

@@ -1,7 +1,5 @@
 """The tables [time] and [network] of a configuration, which describe the simulated links."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from msgspec import Struct

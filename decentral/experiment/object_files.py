@@ -1,7 +1,5 @@
 """Write the files that stand for Python objects in a configuration. Each is named by its content."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path

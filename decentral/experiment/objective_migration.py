@@ -7,8 +7,6 @@ task that is split by group. Such a run has the folder that a new one with "auto
 Up to 0.18.0, `published = true` implied `precondition = false`, and a user's linear loss had the defaults of benchmark data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import copy
 from pathlib import Path

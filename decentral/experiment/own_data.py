@@ -13,8 +13,6 @@ Named and synthetic sets have the second, though diabetes gets a free intercept.
 than by group, which only the set-up can tell. All other data have the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import copy
 from typing import Any

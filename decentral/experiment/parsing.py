@@ -3,8 +3,6 @@
 Defaults are filled in so that a configuration has the same digest whether or not it spells them out.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import json

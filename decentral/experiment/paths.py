@@ -1,7 +1,5 @@
 """Expand `~` and environment variables in the paths of a configuration."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -4,8 +4,6 @@ It applies to the built-in methods that have a paper, and to a user's own. A val
 and `marks` reports any deviation from the paper as a variant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Convert Python values to those of a configuration file. A value that would lose its meaning is refused."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import os

@@ -1,7 +1,5 @@
 """A remedy as data, and its text as `decentral run` and `decentral study` take it."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """What a configuration leaves open until its problem is loaded: the type of the models, and the length of the run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Any

@@ -3,8 +3,6 @@
 The samples of an agent are the local steps of the method × the steps of a local optimizer × the batch.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import fields
 from typing import Any

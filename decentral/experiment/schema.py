@@ -1,7 +1,5 @@
 """The typed tables of a configuration, its digest, and its conversion to TOML. `parsing` builds them from a file."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Command lines that are printed to be pasted into a POSIX shell."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import PurePath
 

@@ -1,7 +1,5 @@
 """The files of a run in which each agent has its own, data.path = "clients/{agent}.csv", and their digest."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

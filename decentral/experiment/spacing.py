@@ -3,8 +3,6 @@
 Bytes are those that a rank with one agent sends, so the rows are the same on any number of ranks.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

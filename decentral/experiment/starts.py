@@ -1,7 +1,5 @@
 """The values of the key `x0`, and the reader of its files. `preparation.starting_points` gives each agent its row."""
 
-from __future__ import annotations
-
 import math
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Who set the keys of the table [algorithm]. A parsed table lists all defaults, so its values do not tell."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

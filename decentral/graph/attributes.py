@@ -1,7 +1,5 @@
 """Numbers from the attributes of a graph's links and nodes, such as bandwidths and speeds."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping

@@ -12,8 +12,6 @@ It is 1 for agents without neighbors, and N on a complete graph. With γ → 1, 
 the admissible step size for noisy gradients. The spectral gap does not, because it describes only the slowest mode.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -8,8 +8,6 @@ Legend
 Only NumPy is imported here: a rank that receives its arcs from another starts without networkx and SciPy.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The order in which named nodes become the agents 0 … N−1. Graph files and NetworkX graphs share it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The partner of each agent in each round, for methods that exchange in pairs."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Extreme eigenvalues of graph Laplacians with weights on the arcs, for graphs of any size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -1,7 +1,5 @@
 """The properties of a graph and its mixing matrices, for run.json and for `decentral show`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from importlib.util import find_spec

@@ -7,8 +7,6 @@
 Every W_k is symmetric and doubly stochastic. Its graph need not be connected, but the union over all rounds is.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import cached_property

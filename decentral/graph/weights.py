@@ -7,8 +7,6 @@ Legend
     l_l and l_u are the extreme eigenvalues of the graph Laplacian on vectors of zero mean.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from annotationlib import Format

@@ -5,8 +5,6 @@ under a hidden name and then renamed. If the destination exists, it may hold oth
 renamed to `COMMITTED` inside it and its entries are moved up, which the next save or load finishes after a crash.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

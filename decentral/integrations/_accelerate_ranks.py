@@ -1,7 +1,5 @@
 """These helpers let `Trainer` and `Accelerator` use the MPI ranks as Accelerate's processes, and keep them in lockstep."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterable, Mapping

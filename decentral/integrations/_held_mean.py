@@ -3,8 +3,6 @@
 After that call, scripts save the model on rank 0 alone, where it is too late to average.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any
 

@@ -1,7 +1,5 @@
 """This module presents the ranks of an MPI launcher to Lightning as a `ClusterEnvironment`."""
 
-from __future__ import annotations
-
 import os
 
 import torch

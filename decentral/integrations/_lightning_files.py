@@ -7,8 +7,6 @@ A save writes the states, then renames the complete file into place, and then de
 So whenever it is interrupted, NAME.ckpt is complete and names complete states of the same step.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

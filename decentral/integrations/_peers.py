@@ -1,7 +1,5 @@
 """What all integrations do with `Peers`, beyond its public methods."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -5,8 +5,6 @@
 Start the script with `decentral launch`, `mpirun` or `srun`, and evaluate inside `with accelerator.averaged():`.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import weakref

@@ -1,7 +1,5 @@
 """`decentral.torch.compress` for the trainers of Hugging Face and Lightning, which create DistributedDataParallel themselves."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import Any

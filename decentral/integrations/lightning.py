@@ -6,8 +6,6 @@ Lightning has a process group as under DDP, through which it reduces metrics and
 given to `decentral.torch.join`.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@
 Import it before `TrainingArguments` are created, and start the script with `decentral launch`, `mpirun` or `srun`.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -7,8 +7,6 @@ primal-dual passes agree up to rounding.
 The default is "c". Any other value raises ConfigError.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Ranges of columns, on which a chain of array operations stays in the cache and needs no model-sized temporaries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

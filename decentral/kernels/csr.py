@@ -1,7 +1,5 @@
 """The form in which the kernels read sparse samples: a CSR matrix of float64 with sorted indices and no duplicates."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

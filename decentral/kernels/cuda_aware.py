@@ -1,7 +1,5 @@
 """Whether an MPI library accepts CUDA device memory, by the extensions that libraries had before MPI 4.1."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from typing import Any

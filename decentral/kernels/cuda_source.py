@@ -6,8 +6,6 @@ then bypasses its disk cache, so that every rank compiles in every run. An insta
 In the files, the definition of a kernel starts a line with `KERNEL`, `__global__` or `template`, and ends with `}` in column 0.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import cache

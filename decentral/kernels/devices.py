@@ -8,8 +8,6 @@ next `Device.fetch` raises the error. That happens when messages go to other pro
 diverged run may therefore continue for some rounds, and its error names the last of them.
 """
 
-from __future__ import annotations
-
 import errno
 import sys
 from collections.abc import Callable

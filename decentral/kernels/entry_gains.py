@@ -6,8 +6,6 @@ from 0 to 15. A uint32 word holds the codes of eight consecutive entries, the fi
 The NumPy code defines the results. The C and the CUDA kernel give the same bits.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -9,8 +9,6 @@ Parameter groups are given as `runs`, a float64 array of shape (S, 3). Each of i
 entries, and two numbers that apply to these. So the launches on a GPU do not depend on the number of tensors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -24,8 +24,6 @@ give the same bits, except that plain CuPy operations treat float32 subnormal nu
 device, the kernels do not synchronize, and the numbers in `chosen` and `rows` are not checked.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

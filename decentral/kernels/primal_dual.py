@@ -7,8 +7,6 @@ kernel or the NumPy code from its arguments. On a GPU all arrays must be on the 
 On x86-64 the C kernels treat subnormal numbers as zero.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A CUDA stream for the replies that other ranks wait for. On the main stream they would queue behind a backward pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

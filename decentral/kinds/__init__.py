@@ -1,7 +1,5 @@
 """How a configured run treats each class of problems: its defaults, data, digests, metrics and export."""
 
-from __future__ import annotations
-
 from pkgutil import resolve_name
 from typing import Any
 

@@ -3,8 +3,6 @@
 `ProblemKind` answers for a problem on arrays, and networks override its answers. `kind_of` selects the kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol

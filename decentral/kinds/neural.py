@@ -1,7 +1,5 @@
 """The defaults of a run that trains a neural network."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import numpy as np

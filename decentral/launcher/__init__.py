@@ -1,7 +1,5 @@
 """Read the environment variables that a launcher, such as mpirun or srun, sets. This imports neither MPI nor NumPy."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """How a script ends, and the one hook for its uncaught exceptions. This imports neither MPI nor NumPy."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

@@ -1,7 +1,5 @@
 """What the estimators share: their parameters, the course of `fit`, and the scores of new rows."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import math

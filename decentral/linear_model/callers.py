@@ -5,8 +5,6 @@ only the results. So it finds these objects on the call stack, and the ranks com
 What cannot be hashed is refused, and so is a function, which may use the statistics of the rows that it is given.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from numbers import Integral

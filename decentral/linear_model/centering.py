@@ -3,8 +3,6 @@
 Such a column has the mean 0 on every rank. So has that of a balanced design, but it has the same shape on all.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

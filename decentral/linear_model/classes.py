@@ -1,7 +1,5 @@
 """The classes of a fit, and their weights, on the rows of all ranks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from numbers import Real
 from typing import Any

@@ -1,7 +1,5 @@
 """The parameter `ranks` of an estimator. A communicator belongs to its process, so no copy of a model holds one."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import AbstractContextManager
 from dataclasses import dataclass

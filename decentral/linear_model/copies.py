@@ -1,7 +1,5 @@
 """Notice that ranks pass the same rows, as they do in a script that was written for one process."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any
 

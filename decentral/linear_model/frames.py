@@ -1,7 +1,5 @@
 """The argument X of an estimator, as a matrix or as typed columns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

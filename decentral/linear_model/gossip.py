@@ -1,7 +1,5 @@
 """The configured run behind `fit`. It has no run folder."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Mapping
 from contextlib import ExitStack

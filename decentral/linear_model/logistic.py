@@ -1,7 +1,5 @@
 """Logistic and softmax regression with the interface of scikit-learn."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping
 from numbers import Real

@@ -1,7 +1,5 @@
 """The warnings and errors of a run, in the terms of an estimator. They are selected by their kind, never by their text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

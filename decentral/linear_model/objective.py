@@ -1,7 +1,5 @@
 """The objective of a fit. It reads the rows in place, and converts vectors to the coordinates of a preconditioned run."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -5,8 +5,6 @@ Finding frequent items in data streams. 2002): each row adds 1 or −1 to a coun
 sketches estimates the number of shared rows. There are so few counters that many wrong guesses match as well as a row does.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

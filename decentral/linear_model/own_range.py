@@ -5,8 +5,6 @@ clipped values rest on an end in many rows, or miss it on some rank. In a table 
 an end to all ranks, and the rounding that causes these gives all ranks the same least step between values.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """What the ranks of a fit must agree on: the parameters, the columns, the classes, and how the rows are stored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from numbers import Real

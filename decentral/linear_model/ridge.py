@@ -1,7 +1,5 @@
 """Ridge regression with the interface of scikit-learn."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from numbers import Real

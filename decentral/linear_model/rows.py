@@ -1,7 +1,5 @@
 """The rows of one rank in a fit."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

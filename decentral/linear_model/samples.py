@@ -1,7 +1,5 @@
 """Check arrays among the arguments of `fit` on one rank. The messages have the phrases that scikit-learn's checks look for."""
 
-from __future__ import annotations
-
 import warnings
 from decimal import Decimal
 from numbers import Real

@@ -1,7 +1,5 @@
 """The base classes, warnings and errors of scikit-learn, or small replacements if it is not installed."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Refuse a model that is too large for the memory, before anything of its size is made."""
 
-from __future__ import annotations
-
 from decentral.data import limits
 from decentral.errors import counted
 from decentral.linear_model.pooling import on_each

@@ -1,7 +1,5 @@
 """Minimize the objective of a fit, by gossip or by Newton's method, until its coefficients and scores are accurate."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The test set of [data], as an `Evaluator`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

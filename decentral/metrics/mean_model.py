@@ -10,8 +10,6 @@ the distance of the agents from their mean, so a run that converges shows no flo
 models and the round, and therefore needs no state in a checkpoint.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The objective F and its gradient, to which every rank contributes the losses of its agents."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

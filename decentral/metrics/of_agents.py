@@ -1,7 +1,5 @@
 """The metrics of the agents' own models, for which the mean model is not needed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol

@@ -1,7 +1,5 @@
 """The metrics of the mean model x̄. Those that come from one pass over the samples share a class."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The metrics that need more than the models. They are evaluated right after their round, which the next one overwrites."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from annotationlib import Format

@@ -1,7 +1,5 @@
 """Metrics that a user's function computes. "file.py:sparsity" in `record.metrics` gives the column "sparsity"."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 

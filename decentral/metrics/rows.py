@@ -4,8 +4,6 @@
 `of_state` has those that cannot wait. When to stop is the runner's decision.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Sequence
 from dataclasses import KW_ONLY, dataclass, field

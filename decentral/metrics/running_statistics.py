@@ -1,7 +1,5 @@
 """The running statistics, or other buffers of a network, that belong to the snapshots of `Metrics`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import repeat
 from pathlib import Path

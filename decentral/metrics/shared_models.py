@@ -1,7 +1,5 @@
 """The models that all ranks get for an evaluation or an export: the agents' mean, or the model of one agent."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 They are evaluated together, because a pass over the data for many points costs hardly more than one for a single point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Sums over the ranks that share one all-reduce, because each costs a round trip between distant hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -8,8 +8,6 @@ The Hessian H takes d passes. Some agents are evaluated to measure the error of 
 below one of them with several times that error, so far from the optimum nobody is.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 import numpy as np

@@ -4,8 +4,6 @@ The rounds are divided into *spans* from k to 2k. Comparing whole spans hides th
 A running attempt adds its rows to `Spans` one by one, and `read` does the same for a whole trace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from typing import NamedTuple

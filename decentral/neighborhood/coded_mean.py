@@ -4,8 +4,6 @@ A compressor can be cut if it encodes its blocks independently. Each range is th
 rank, with the same bits as if one server had done all of it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

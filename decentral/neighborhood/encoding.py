@@ -1,7 +1,5 @@
 """Rows become compressed messages. Rows that are not finite are noticed here, or when they leave the device."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any

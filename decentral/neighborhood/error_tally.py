@@ -1,7 +1,5 @@
 """The squared errors of the compressions of one round, for the metric `compression_error`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Messages between neighbors: starting an exchange, and decoding what has arrived."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The part of the graph that one rank holds in one round."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Arithmetic on the rows of one rank. Nothing here communicates."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral import kernels

@@ -1,7 +1,5 @@
 """Means over all agents, as a server would compute them. They use no edges."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import accumulate, pairwise

@@ -1,7 +1,5 @@
 """This module defines a message: compressed rows, and the information needed to decode them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from decentral.state import Array

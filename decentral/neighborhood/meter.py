@@ -1,7 +1,5 @@
 """The traffic of each arc in a round, and the retransmissions that lossy links add to it."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -11,8 +11,6 @@ TransportError if the kind, compressor, width, variable or round differs.
 The rows of a long message follow their header through the `Courier`, straight from the payload.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 import time

@@ -4,8 +4,6 @@ They are not MPI's nonblocking collectives. All ranks must start those in the sa
 background thread starts cannot promise.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

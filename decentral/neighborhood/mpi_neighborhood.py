@@ -1,7 +1,5 @@
 """The neighborhood over MPI. Importing this module starts MPI."""
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence

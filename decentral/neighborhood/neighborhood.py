@@ -19,8 +19,6 @@ neighbors' values is an array of known rows, from which the disagreement Σ_j w_
 `local`, `encoding`, `traffic`, `exchange` and `means`. Each builds on earlier ones of this list.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any

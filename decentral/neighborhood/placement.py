@@ -1,7 +1,5 @@
 """This module assigns agents to ranks."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.errors import ConfigError, unknown

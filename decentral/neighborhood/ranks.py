@@ -1,7 +1,5 @@
 """This module coordinates the processes of a run: it broadcasts data, propagates errors, and assigns threads."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ All ranks decide from the same timings, so they agree on who takes part in a rou
 the machine. A rank that takes 2^s times as long as the median rank takes part in one of 2^s rounds.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.state import Array

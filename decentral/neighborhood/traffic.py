@@ -1,7 +1,5 @@
 """The counters of what the agents send."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Which layout holds in which round, and the device on which its arrays are kept."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext

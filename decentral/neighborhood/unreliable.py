@@ -3,8 +3,6 @@
 What fails in a round is a function of the seed and the round, so that all ranks know it without a message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The problem "torch" in a configured run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Runs the module of `problem.model` with the parameters of flat rows, and writes its gradients into flat rows."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext

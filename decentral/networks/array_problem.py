@@ -24,8 +24,6 @@ parameters, as in a step-size trial, BatchNorm uses the statistics of the sample
 PyTorch is imported only when it is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import copy

@@ -1,7 +1,5 @@
 """Check on a few samples that a module and its loss can be trained."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A network whose units have died or saturated has one output for all inputs. Its loss still falls, to that of the best constant.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from copy import copy

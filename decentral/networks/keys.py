@@ -1,7 +1,5 @@
 """The keys of the problem "torch", and the functions that they name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The built-in losses of `problem.loss`, and that of distillation."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

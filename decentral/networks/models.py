@@ -3,8 +3,6 @@
 Like a user-defined model, each is a function (features, outputs, **params) that returns a torch.nn.Module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from math import gcd, isqrt

@@ -1,7 +1,5 @@
 """Build the module of `problem.model`, and find the type of its inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Write trained weights as a Hugging Face folder, by the model's own `save_pretrained`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Load an exported Hugging Face folder as its user will, and warn of each tensor that does not come back."""
 
-from __future__ import annotations
-
 import warnings
 from copy import deepcopy
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Find out from the loss which class the outputs of a module stand for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Several targets per sample arrive here as floats. Integer targets with the shape of integer samples arrive as text.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral import logs

@@ -1,7 +1,5 @@
 """A user's own PyTorch job, and the errors of its code. This module does not import PyTorch."""
 
-from __future__ import annotations
-
 import sysconfig
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

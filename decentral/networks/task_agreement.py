@@ -1,7 +1,5 @@
 """Check that all ranks have built the same task. Processors may differ in how they round its weights and data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The buffers of a task's module. Each agent has its own, as one row of s numbers in the method's state."""
 
-from __future__ import annotations
-
 import torch
 from torch import Tensor, nn
 

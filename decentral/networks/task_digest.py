@@ -3,8 +3,6 @@
 Weights, labels and data in memory are hashed. Of data that are read on demand, only a few samples can be.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Callable, Mapping

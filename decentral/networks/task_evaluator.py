@@ -1,7 +1,5 @@
 """The test set of a `Task`: the weighted means of its metrics, and its scores of the predictions."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The parameter groups of a task: their weight decay and their factor on the step size, and which have a gradient."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from itertools import groupby

@@ -1,7 +1,5 @@
 """The problem "task" in a configured run."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """From the value of `problem.task` to the `Task`."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any
 

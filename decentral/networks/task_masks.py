@@ -4,8 +4,6 @@
 puts the masked entries back after each round.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """Runs the module of a task with the parameters of a flat row. The agents of a rank share the module."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

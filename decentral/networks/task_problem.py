@@ -1,7 +1,5 @@
 """The problem "task": the local losses of a user's `Task`. Reading its keys does not import PyTorch."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -4,8 +4,6 @@ A `Request` fixes the samples and their augmentation. So a batch is the same in 
 that a checkpoint would need.
 """
 
-from __future__ import annotations
-
 import atexit
 import dataclasses
 import multiprocessing.util

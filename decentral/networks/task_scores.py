@@ -1,7 +1,5 @@
 """The scores of a `Task`, which its functions compute from the predictions for a whole test set."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Which samples of a task each agent has. No sample is read for that."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The parts of a module that a run neither keeps per agent nor saves: the modes of its layers, and shared tensors."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
 from zlib import crc32

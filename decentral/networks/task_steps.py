@@ -1,7 +1,5 @@
 """The losses and the gradient norm of an agent's training steps."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Call the functions of a task on a few samples, so that their faults show before the first round."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

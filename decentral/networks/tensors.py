@@ -1,7 +1,5 @@
 """Tensors that share the memory of arrays, and the layers of a flat parameter vector."""
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ the running statistics for each use. An agent's statistics are one row of s numb
 layers, then their running variances, then the number of batches that each layer has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Convert between the rows of a run and named tensors, and read and write these as safetensors."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from pathlib import Path

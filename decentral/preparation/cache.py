@@ -1,7 +1,5 @@
 """What consecutive set-ups in one process share, such as the runs of a study: graph, data, constants, F* and searches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

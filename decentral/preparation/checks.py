@@ -1,7 +1,5 @@
 """Combinations of method, graph, compressor, problem and metrics that cannot run. Each check raises ConfigError."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import ceil
 from typing import Any

@@ -4,8 +4,6 @@ Rank 0 reads it first. The others open it too if it stays on disk. Otherwise the
 into one temporary file per host.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator

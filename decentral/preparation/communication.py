@@ -3,8 +3,6 @@
 Rank 0 computes the graph and the weights and broadcasts them, so that all ranks have the same bits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Refuse ranks that give different data or starting points to a run that reads only those of rank 0."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Where the key `extrapolate` applies, and the length of its blocks. `algorithms.extrapolation` has the method."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -3,8 +3,6 @@
 The verdict follows from sums over each column. docs/data.md#what-leaves-a-rank lists them.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

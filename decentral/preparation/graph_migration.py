@@ -3,8 +3,6 @@
 The digest of a run covers the bytes of the file and not how they are read. Its run.json has the resulting graph.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

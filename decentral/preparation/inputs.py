@@ -4,8 +4,6 @@ import, and what their functions return.
 run.json and tuning journals keep their digests under "inputs".
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

@@ -1,7 +1,5 @@
 """The data of a run and the local losses on them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 

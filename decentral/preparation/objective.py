@@ -1,7 +1,5 @@
 """Settle what the defaults of `experiment.own_data` leave to the set-up, and describe the resulting objective."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

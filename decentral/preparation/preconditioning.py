@@ -3,8 +3,6 @@
 docs/data.md#what-leaves-a-rank lists what this sends. The result has the same bits on any number of ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ Under MPI every rank runs the same code. Rank 0 computes the graph, the weights 
 ranks have the same bits.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress

@@ -9,8 +9,6 @@ are averaged together, with whatever else the group dominates, such as a total t
 the rows keeps its products with itself, of which the variances already tell, and loses only those with the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """How a run reads its data file and its graph file. One that an earlier release began keeps reading them as that did."""
 
-from __future__ import annotations
-
 from copy import copy
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Space the rows of the trace so that evaluating all data does not outweigh the training, unless record.every is given."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Check that all ranks have the same code and configuration. Hosts with private disks each have a copy of them."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A run in which each agent has a file of its own: a rank hashes and reads only the files of its own agents."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

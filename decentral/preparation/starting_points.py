@@ -1,7 +1,5 @@
 """The models from which the agents start. They depend on the agent and the seed, and not on the ranks."""
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Callable
 from functools import partial

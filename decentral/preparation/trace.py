@@ -1,7 +1,5 @@
 """The metrics that a configuration asks for, as a `Metrics`."""
 
-from __future__ import annotations
-
 import math
 
 from decentral.algorithms.abilities import exchanges_mean, has_one_model, is_isolated

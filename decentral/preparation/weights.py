@@ -1,7 +1,5 @@
 """Scale the weights of ``data.sample_weight`` to the mean 1, so that the penalty keeps its strength."""
 
-from __future__ import annotations
-
 import numpy as np
 from msgspec.structs import replace
 

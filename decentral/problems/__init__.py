@@ -1,7 +1,5 @@
 """The registry of problems, which define the agents' local losses f_i. `base.Problem` defines their interface."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import inspect

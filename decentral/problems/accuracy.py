@@ -5,8 +5,6 @@ So a Newton step estimates the error. It is measured on the coefficients, and on
 depend on the units of the columns. The estimate counts only if the step is too short to change any sample's curvature.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

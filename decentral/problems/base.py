@@ -3,8 +3,6 @@
 F(x) = (1/N) Σ_i f_i(x),    f_i(x) = (1/m_i) Σ_h f_ih(x),    f_ih(x) = φ_h(x) + r(x)
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Average consensus: the agents start at random vectors and must agree on their mean."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

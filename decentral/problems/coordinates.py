@@ -14,8 +14,6 @@ allows m ≠ 0. With many features, T is diagonal, and only the diagonal of Tᵀ
 then still apply to each coordinate alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any

@@ -1,7 +1,5 @@
 """The samples of a built-in linear model on a GPU, where CUDA kernels compute its minibatch estimates."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

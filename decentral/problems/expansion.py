@@ -1,7 +1,5 @@
 """What Newton's method needs of the loss of a linear model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

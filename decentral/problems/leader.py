@@ -3,8 +3,6 @@
 Processors round differently. Ranks that each ran the solver could disagree on when a loop ends, and wait for each other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

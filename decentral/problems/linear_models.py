@@ -5,8 +5,6 @@ logistic               φ(t, b) = log(1 + exp(−b t)),  b = ±1
 nonconvex-logistic     the same with r(x) = λ Σ_k x_k²/(1 + x_k²) in place of r(x) = (λ/2)‖x‖²
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from numbers import Real

@@ -4,8 +4,6 @@ The ranks send gradients, Hessian-vector products and the Hessian's diagonal. A 
 sample of a rare category. A model is a matrix (outputs, features).
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Any, NamedTuple
 

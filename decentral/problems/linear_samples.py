@@ -1,7 +1,5 @@
 """The samples of a built-in linear model, as the compiled local steps read them."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The convex nonsmooth term h that all agents share. The objective is then F(x) + h(x)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The copy of a built-in problem on a device, as the metrics and the reference solver use it."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

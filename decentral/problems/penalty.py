@@ -4,8 +4,6 @@ A model with p features has one row of p weights for each output. With ``data.in
 to the weights of the last feature. With ``problem.precondition``, each feature has its own l2, l1 and box.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

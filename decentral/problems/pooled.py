@@ -5,8 +5,6 @@
 Agent i has m_i samples, and m̄ is their mean. The weights have the mean 1, so the regularizer keeps its strength.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any
 

@@ -4,8 +4,6 @@ With noise, agent i has the per-sample losses f_ih(x) = f_i(x) − e_ih·x, wher
 noise, f_i is its only sample.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 

@@ -4,8 +4,6 @@ It takes Newton steps with BFGS updates and a line search, or uses L-BFGS if d i
 use Newton-CG, which sends no Hessian. A problem with a nonsmooth term uses FISTA. Rank 0 runs the solver.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

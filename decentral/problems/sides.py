@@ -1,7 +1,5 @@
 """Arithmetic and copies for code that gets its arrays on either side: on the host or on a device."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

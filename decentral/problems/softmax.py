@@ -1,7 +1,5 @@
 """Softmax regression: φ_h(W) = −log softmax(W a_h)[class h], x = W flattened row by row (classes, features)."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass, field

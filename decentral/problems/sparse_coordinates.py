@@ -4,8 +4,6 @@ A few heavy columns, such as incomes and the intercept, get the `Coordinates` of
 columns are light. They are multiplied by one factor, so they keep one common l2, and a step can update them lazily.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The linear models and softmax regression on sparse samples. `problems.build` takes them in place of the dense classes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 

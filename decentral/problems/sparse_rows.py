@@ -3,8 +3,6 @@
 An agent's results depend on its own samples alone, and are added in their order, so the bits do not depend on the layout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from itertools import pairwise

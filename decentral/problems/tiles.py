@@ -1,7 +1,5 @@
 """Products of each agent's dense samples with its own matrix, in a few batched operations of a device."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral import kernels

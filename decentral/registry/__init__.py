@@ -1,7 +1,5 @@
 """This module builds components from configuration tables: it finds a class by name or in a user's file, and checks its parameters."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

@@ -1,7 +1,5 @@
 """The digest of the source of a built-in method, compressor, estimator or problem, which an editable install may change."""
 
-from __future__ import annotations
-
 import os
 import re
 from functools import cache, lru_cache

@@ -5,8 +5,6 @@ installed libraries and of this package counts by its name. Files, the environme
 not seen, so equal digests do not prove equal results.
 """
 
-from __future__ import annotations
-
 import copyreg
 import dataclasses
 import dis

@@ -4,8 +4,6 @@ The name of a run folder is a digest of the resolved configuration, defaults inc
 it has its default, so that it renames no folder. Never extend a line below; a new component gets a line with all its keys.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from annotationlib import Format, get_annotations
 from functools import cache

@@ -3,8 +3,6 @@
 A name is "object-DIGEST:Name", in place of "file.py:Name". It is valid in this process and in those that it forks.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from types import SimpleNamespace

@@ -4,8 +4,6 @@ Its folder is not put on `sys.path`, so libraries do not see it. The standard li
 Files are compiled from their source, because a .pyc file misses an edit of equal length within one second.
 """
 
-from __future__ import annotations
-
 import builtins
 import multiprocessing
 import re

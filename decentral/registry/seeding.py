@@ -1,7 +1,5 @@
 """Seed the global generators from which a user's function may draw."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable, Iterator

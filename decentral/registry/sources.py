@@ -1,7 +1,5 @@
 """The digest of the source files behind "file.py:name" or "package.module:name"."""
 
-from __future__ import annotations
-
 import ast
 import os
 import sys

@@ -1,7 +1,5 @@
 """The annotations of a user's class or function, which may name types that only a type checker imports."""
 
-from __future__ import annotations
-
 import re
 from annotationlib import Format, ForwardRef
 from collections.abc import Mapping

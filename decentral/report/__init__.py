@@ -1,7 +1,5 @@
 """Tables, figures and an HTML page from run folders. Nothing here starts a run."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@ r"""Escape users' text, such as names of methods, files and classes, for the for
 A label can have a formula between \( and \). Figures and LaTeX typeset it, and the other formats show it as it is written.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterable

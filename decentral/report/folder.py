@@ -1,7 +1,5 @@
 """The folder of a report. A new report takes the place of the earlier one, and leaves all other files alone."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """One self-contained page about some runs: table, figures, parameters, references, commands."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

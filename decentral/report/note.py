@@ -1,7 +1,5 @@
 """A note on a comparison, as data. Each view decides where it stands, but not what it says."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """The data of the interactive plots of a report, which report.js reads."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any

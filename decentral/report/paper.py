@@ -1,7 +1,5 @@
 """Figures and tables for a paper: they have a given width, and their titles and notes stand in LaTeX files."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence

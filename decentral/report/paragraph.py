@@ -1,7 +1,5 @@
 """The set-up of a comparison as one paragraph for a paper. It is plain text, which each format escapes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The words of a paper for metrics, costs and targets. Captions and headings use them in place of the keys."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 

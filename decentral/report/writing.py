@@ -1,7 +1,5 @@
 """Draw the figures of some runs, and write them with the page that shows them."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -8,8 +8,6 @@ Under MPI every rank runs the same code, and rank 0 writes the run folder. An er
 A rank that fails alone prints its error, notes it in run.json and aborts the job.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """How an attempt ends, and the result of a run."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The interface through which a caller follows a run."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from decentral.storage.records import Row

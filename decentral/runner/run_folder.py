@@ -1,7 +1,5 @@
 """The run folder, as a source of stored work and as the sink of each attempt. docs/internals/run-folder.md has its files."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ The unit of the check is a case: a row of the table in `operations`, in one inst
 definition. It gives the same messages, so ranks need not agree on which of the two they use.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

@@ -6,8 +6,6 @@ If that attempt is still the best at the end, its files become those of the run.
 its own N, where its checkpoints find it. Every function here raises OSError.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Sequence

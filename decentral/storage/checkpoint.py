@@ -1,7 +1,5 @@
 """Write and read checkpoints, in one file or in one per rank."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

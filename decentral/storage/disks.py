@@ -1,7 +1,5 @@
 """Which ranks share a run folder, and how files and rows travel between those that do not."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The rows of the trace and of training.csv as TensorBoard events, in FOLDER/tensorboard."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The way of the final models: from the ranks to final.npz, and from there to `Outcome.x`."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Atomic file writes, and the lock that lets only one run at a time write to a folder."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import json

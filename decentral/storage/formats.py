@@ -4,8 +4,6 @@ A file without a number has format 1. A new key or field with a default needs no
 missing and ignore what they do not know. A number is raised only when an older release would misread the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """layout.npz: the tensors that the rows of a network consist of. With it, weights need no code of the user."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The models that a run folder holds: the final ones, those of the last checkpoint, and the best."""
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

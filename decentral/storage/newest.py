@@ -1,7 +1,5 @@
 """Which saved state a job continues from, given what its disks hold. Runs and `join` both decide that here."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Write and read the arrays of an .npz file in pieces, so that none is copied whole."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Read the run.json of any release as today's `RunRecord`, and complete the parameters of its checkpoints."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

@@ -4,8 +4,6 @@ A run uses it through `RunFolder`, on rank 0. Another rank writes only why it ha
 reader never sees half of one; the CSV files are appended to, and after a kill at most their last line is incomplete.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Readers of the files in a run folder: run.json, trace.csv and final.npz."""
 
-from __future__ import annotations
-
 import csv
 import json
 import sys

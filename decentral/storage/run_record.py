@@ -4,8 +4,6 @@ Every field has a default, because a run writes its record in steps, and older r
 that failed in its set-up has little more than `status` and `why`. A part that is missing reads as an empty one, which is false.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Any

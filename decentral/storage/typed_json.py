@@ -1,7 +1,5 @@
 """A JSON object whose keys are read and written as typed attributes."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import reprlib

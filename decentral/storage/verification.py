@@ -1,7 +1,5 @@
 """The ranks divide the work of verifying the parts of a checkpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import compress
 from pathlib import Path

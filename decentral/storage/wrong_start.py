@@ -7,8 +7,6 @@ Releases 0.1.0 to 0.3.0 set edge variables and references to zero wherever the m
 that start at zero, and so neither for a neural network nor for the restart after a loss of agents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ for all step sizes, so it cannot restart with others, and `max_rounds` cuts it o
 A trial waits for all earlier ones of its method, so the result does not depend on the number of processes.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

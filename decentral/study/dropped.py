@@ -1,7 +1,5 @@
 """Say which keys of a study's file do not apply to some of its runs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields

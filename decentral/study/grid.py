@@ -14,8 +14,6 @@ A run that changes the method, graph or data of the base starts from the default
 The runs have ordinary run folders below OUT/NAME of the study. Finished runs are not repeated.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

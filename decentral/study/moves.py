@@ -1,7 +1,5 @@
 """The directions in which a tuning moves the values of its best trial. `compass.propose` chooses among them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from decentral.autotune.compass import Directions, Move, both_ways

@@ -1,7 +1,5 @@
 """What a study says about its runs at the end: each kind of finding once, with the number of runs."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

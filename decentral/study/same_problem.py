@@ -1,7 +1,5 @@
 """Refuse a study whose runs of one seed get other data or another graph from the user's function."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

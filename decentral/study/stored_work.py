@@ -3,8 +3,6 @@
 A result is repeated if another version computed it, or if its samples cannot be compared. With --resume it stays.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Studies that vary a step size or a factor. Their runs get the key `sweep`, so that nothing else varies with it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

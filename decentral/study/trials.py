@@ -9,8 +9,6 @@ Processes on any number of machines share the trials through Optuna's journal, w
 holds the lock of a trial runs it. If it is killed, the lock is released and the trial resumes from its last checkpoint.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Tune each method of a study in each of its settings, and write the study that repeats the winners with new seeds."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass

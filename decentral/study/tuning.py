@@ -6,8 +6,6 @@
 `trials` runs the trials of one method.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence

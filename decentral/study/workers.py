@@ -4,8 +4,6 @@ There is no central queue. Each worker goes through all runs from its own starti
 whose folder is locked. Workers on other machines and in other jobs can therefore share the same runs.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import multiprocessing

@@ -4,8 +4,6 @@ A method must give bitwise identical results for every placement of agents on ra
 ranks with threads, so that this can be tested without MPI.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 from collections.abc import Callable, Sequence

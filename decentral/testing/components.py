@@ -1,7 +1,5 @@
 """Contract checks for user-defined compressors and problems."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

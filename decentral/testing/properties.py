@@ -1,7 +1,5 @@
 """Properties that a method should have wherever it starts. A convex problem that starts at zero shows none of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from typing import Any

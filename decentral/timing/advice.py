@@ -1,7 +1,5 @@
 """The seconds of a planned step beside all-reduce's, and the parts and the delay that would hide its messages."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, replace
 from typing import Any

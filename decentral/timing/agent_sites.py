@@ -1,7 +1,5 @@
 """The options at= and spread= of --network, which say at which sites of a map the agents are."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What a round costs, and its price in seconds. Every modelled second comes from `price`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from decentral.state import Array

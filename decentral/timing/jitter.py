@@ -1,7 +1,5 @@
 """Random variation of the time that gradients take."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The links of a network, and the routes of messages over them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import cached_property
 

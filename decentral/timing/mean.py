@@ -10,8 +10,6 @@ Messages travel in pieces, so the way up and the way down use the links at the s
 sum is as long as one message. On a switch or a cluster, no ring or tree is faster than slices in two levels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

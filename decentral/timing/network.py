@@ -1,7 +1,5 @@
 """A network as the option --network describes it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Self

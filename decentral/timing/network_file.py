@@ -1,7 +1,5 @@
 """The links of a network from a file of measurements, distances or coordinates."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from pathlib import Path

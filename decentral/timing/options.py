@@ -1,7 +1,5 @@
 """The units of --network, and its options for a cluster and for jitter."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

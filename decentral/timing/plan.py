@@ -1,7 +1,5 @@
 """The seconds of a run that has not begun, from a few trial rounds."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

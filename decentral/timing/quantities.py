@@ -1,7 +1,5 @@
 """The bandwidth and the latency in the text of --network."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The speeds of links and agents that [time] describes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The costs of rounds of which only the totals are known, from a stored trace or from a few trial rounds."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

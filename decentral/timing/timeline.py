@@ -12,8 +12,6 @@ h − L + 1 in place of h. A message also waits until the previous one has left 
 The time of a run is the largest done_i.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Who computes and who sends in each round. That follows from the method, the graph and the seed, without any training."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property

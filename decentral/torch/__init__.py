@@ -12,8 +12,6 @@ gradients. Both use `tensors`, `gpus` and `sharding`. `pruning` stands alone.
 `Task` describes a model and its data for a configured run, which needs no training loop.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

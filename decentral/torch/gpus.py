@@ -3,8 +3,6 @@
 These settings hold only while decentral computes, so the script's current device and its own use of CuPy are not affected.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager

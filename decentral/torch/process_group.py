@@ -1,7 +1,5 @@
 """This module starts `torch.distributed` under an MPI launcher, because FSDP, DDP and the training frameworks need it."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Any

@@ -21,8 +21,6 @@ The ranks all-reduce the sums behind the norms, which are 3·inputs + outputs + 
 same masks, and no sample leaves its rank.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

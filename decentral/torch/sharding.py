@@ -3,8 +3,6 @@
 PyTorch's modules for FSDP are imported only for a model that uses them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """These functions process tensors of any dtype, layout and device in chunks, without full-size temporary copies."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Each message is posted whole and at once, so that any later MPI call advances it.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

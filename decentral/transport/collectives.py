@@ -4,8 +4,6 @@ MPI counts in 32 bits and reads contiguous memory. So arrays travel in C order, 
 All functions are COLLECTIVE over `comm`, and rank 0 is the root.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Before the first run on a communicator there is no private duplicate, and the script could receive a message on its own.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """This rank's end of the connections to the other ranks of a communicator."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.transport.fragments import Courier

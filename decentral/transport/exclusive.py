@@ -1,7 +1,5 @@
 """One thread at a time may run on a communicator, because MPI would pair the collective calls of two threads at random."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Between runs a rank may compute for any time, so no timeout can tell that it has
 one, which costs one message however large the job is.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

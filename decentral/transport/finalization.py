@@ -1,7 +1,5 @@
 """Work that must precede the end of MPI, whether the script calls `MPI.Finalize()` or exits. This does not start MPI."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

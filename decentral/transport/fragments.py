@@ -4,8 +4,6 @@ Above 64 kB, Open MPI's TCP transport first asks the receiver, which costs sever
 messages, so that the first arrives as late as the last. Fragments leave at once and in order.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """This module warns if the ranks of a job are spread badly over its GPUs."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from typing import Any

@@ -1,7 +1,5 @@
 """A script's own communicators. Each gets a private duplicate and a watchdog, which involve no rank outside it."""
 
-from __future__ import annotations
-
 from decentral.transport.farewell import Farewell, finish_later, lasting_buffer, meet_first
 from decentral.transport.finalization import Cleanup
 from decentral.transport.host_names import HostNames

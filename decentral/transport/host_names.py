@@ -1,7 +1,5 @@
 """The host of each rank, for messages about ranks that cannot be asked."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What a watchdog has learned from heartbeats: which ranks are silent, and which have been working for how long."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 

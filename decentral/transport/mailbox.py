@@ -6,8 +6,6 @@ receiver how large a buffer to allocate and whether fragments follow. The messag
 Only a limited number of fragments is posted to MPI at a time, and the background thread posts the rest.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """This module starts MPI when it is imported, watches its calls, and lets a job continue after ranks have died."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import os

@@ -1,7 +1,5 @@
 """Count the bytes that this rank sends besides the messages of the method."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any

@@ -1,7 +1,5 @@
 """MPI makes progress only during MPI calls, so a background thread calls it while messages are in flight."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Protocol

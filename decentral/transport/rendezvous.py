@@ -3,8 +3,6 @@
 MPI requires all ranks to start their collectives in one order. A rank that waits in a rendezvous can still take part in any.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any

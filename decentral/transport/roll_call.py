@@ -4,8 +4,6 @@ MPI connects two ranks at their first message. A firewall would otherwise hang s
 tell for whom it waits. And Open MPI ends a job that has to open a connection during an outage.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

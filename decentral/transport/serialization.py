@@ -4,8 +4,6 @@ A message is MessagePack. None, booleans, numbers and bytes stand for themselves
 is a list that begins with its `Kind`. A *record* is a named tuple, a frozen dataclass or an enumeration of this package.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import io
 import sys

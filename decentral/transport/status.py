@@ -5,8 +5,6 @@ The ranks may be on other hosts without a shared folder, so the status travels o
 output that it passes on.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

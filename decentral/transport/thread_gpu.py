@@ -4,8 +4,6 @@ Any MPI call may advance all messages of the process. If some are in device memo
 context of their GPU, and CUDA selects a GPU for each thread separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -15,8 +15,6 @@ The time that any rank spends in compiled local steps does not count toward the 
 Below MPI_THREAD_MULTIPLE the thread makes no MPI call. Then only the first limit holds, and the second for ranks of this machine.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Print the oldest versions that the installed decentral allows, as pins for pip, with those of the extras that are named."""
 
-from __future__ import annotations
-
 import sys
 from importlib.metadata import requires
 

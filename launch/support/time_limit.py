@@ -3,8 +3,6 @@
 python launch/support/time_limit.py SECONDS COMMAND...
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

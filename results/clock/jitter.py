@@ -4,7 +4,6 @@ Start it in the root of the repository: mpirun -n 8 --oversubscribe python -m re
 """
 
 # It needs an idle machine.
-from __future__ import annotations
 
 import math
 import random

@@ -4,7 +4,6 @@ Start it in the root of the repository: python -m results.clock.measure
 """
 
 # It needs root and an idle machine.
-from __future__ import annotations
 
 import csv
 import statistics

@@ -1,7 +1,5 @@
 """The modelled time of a step of all-reduce and of gossip, without any training."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

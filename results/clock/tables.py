@@ -1,7 +1,5 @@
 """The figure and the tables of README.md. They set stored measurements beside the times of today's clock."""
 
-from __future__ import annotations
-
 import csv
 import tempfile
 from dataclasses import dataclass

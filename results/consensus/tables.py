@@ -1,7 +1,5 @@
 """The tables of README.md: python results/build.py consensus"""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.report import Run

@@ -1,7 +1,5 @@
 """The tables and the figure of README.md: python results/build.py exact"""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The tables of README.md: python results/build.py extrapolation"""
 
-from __future__ import annotations
-
 from decentral.report import Run
 from results.build import by, cost, markdown, runs
 

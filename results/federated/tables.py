@@ -1,7 +1,5 @@
 """The tables and the figure of README.md: python results/build.py federated"""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The table of README.md: python results/build.py heterogeneity"""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.report import Run

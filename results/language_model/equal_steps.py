@@ -1,7 +1,6 @@
 """Compare calls of `join` with DDP after the same number of steps, at DDP's learning rate. Write equal_steps.jsonl."""
 
 # It takes 15 seconds on two cores while equal_steps.jsonl has all runs, and about 12 processor minutes without that file.
-from __future__ import annotations
 
 import subprocess
 import sys

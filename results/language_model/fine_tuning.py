@@ -4,7 +4,6 @@ The first two layers of MiniLM learn from which package a line of Python comes. 
 """
 
 # It takes 15 seconds on two cores while fine_tuning.jsonl has all runs, and about 30 minutes without that file.
-from __future__ import annotations
 
 import random
 from dataclasses import replace

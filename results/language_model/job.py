@@ -1,7 +1,5 @@
 """One rank of a timed job: a run of decentral, or a plain PyTorch loop."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -4,7 +4,6 @@ An exchange takes as many gradients as for the language model, and the budget is
 """
 
 # It takes 15 seconds on two cores while limits.jsonl has all runs, and about 20 minutes without that file.
-from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """One plain PyTorch loop, under DistributedDataParallel (DDP) or with `join`."""
 
-from __future__ import annotations
-
 import math
 import time
 from dataclasses import dataclass

@@ -5,7 +5,6 @@ Our method and DiLoCo have the settings of the modelled study. The loops with DD
 """
 
 # It needs root and an idle machine.
-from __future__ import annotations
 
 import json
 import math

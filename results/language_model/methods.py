@@ -1,7 +1,5 @@
 """The methods of the study, and the configuration with which each fills its budget."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,6 @@
 """Tune each method for equal modelled seconds, and run its best settings on other seeds. Write modelled.jsonl."""
 
 # It takes 15 seconds on two cores while modelled.jsonl has all runs, and about an hour without that file.
-from __future__ import annotations
 
 import math
 import multiprocessing

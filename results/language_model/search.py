@@ -1,7 +1,5 @@
 """The search that tunes every method, and the journal from which it resumes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The tables and the figure, from the journals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A small GPT-2 learns the source of Python's standard library at four sites, each with its own packages."""
 
-from __future__ import annotations
-
 import re
 import sysconfig
 from collections import Counter

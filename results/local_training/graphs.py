@@ -1,7 +1,6 @@
 """Solve the README's job on graphs of 8 to 64 agents, and write graphs.csv."""
 
 # It takes 2 minutes on one core.
-from __future__ import annotations
 
 import warnings
 

@@ -1,7 +1,6 @@
 """Time one case on four emulated hosts that are 10 ms apart, and write latency.csv."""
 
 # It needs root, and an idle machine.
-from __future__ import annotations
 
 import os
 import tempfile

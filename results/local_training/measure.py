@@ -1,7 +1,6 @@
 """Solve each case with each method and with scikit-learn, and write runs.csv and compressors.csv."""
 
 # It takes 25 minutes on one core of an Intel Xeon.
-from __future__ import annotations
 
 import csv
 import tempfile

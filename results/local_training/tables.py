@@ -1,7 +1,5 @@
 """The tables and the figure of README.md, from the files that measure.py, graphs.py, tuned.py and latency.py write."""
 
-from __future__ import annotations
-
 import csv
 from collections.abc import Sequence
 from typing import Any

@@ -4,7 +4,6 @@ The journals stay in runs/local_training, so the script continues after an inter
 """
 
 # It takes 40 minutes on one core of an Intel Xeon.
-from __future__ import annotations
 
 import warnings
 from pathlib import Path

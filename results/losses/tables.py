@@ -1,7 +1,5 @@
 """The table and the figure of README.md: python results/build.py losses"""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The tables and the figure of README.md: python results/build.py lt-admm-cc"""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The tables and the figure of README.md: python results/build.py network"""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from decentral.report import Run

@@ -8,8 +8,6 @@ Each run is appended to finetune.csv when it ends, and a run that the file has i
 """
 # It takes 10 seconds on two cores while finetune.csv has all runs, and a few minutes for each that it lacks.
 
-from __future__ import annotations
-
 import csv
 import math
 import resource

@@ -1,7 +1,5 @@
 """ResNet-18 with the weights of timm/resnet18.a1_in1k, and a new last layer."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import torch

@@ -9,8 +9,6 @@ of a larger model and lets four ranks share two cores. The loss is that of rank 
 """
 # It needs an idle machine.
 
-from __future__ import annotations
-
 import argparse
 import csv
 import math

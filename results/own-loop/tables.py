@@ -1,7 +1,5 @@
 """The tables and the figures of README.md, from the CSV files that the scripts of this folder write."""
 
-from __future__ import annotations
-
 import csv
 from typing import NamedTuple
 

@@ -13,8 +13,6 @@ The time leaves out the initial broadcast of the weights, and the all-reduce tha
 """
 # It needs root, and an idle machine.
 
-from __future__ import annotations
-
 import argparse
 import csv
 import math

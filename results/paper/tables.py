@@ -1,7 +1,5 @@
 """The tables and figures of README.md: python results/build.py paper"""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The tables of README.md: python results/build.py pruning"""
 
-from __future__ import annotations
-
 import csv
 from pathlib import Path
 

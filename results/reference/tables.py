@@ -1,7 +1,5 @@
 """The table and the figure of README.md, from the runs of launch/demo.sh."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.errors import ConfigError

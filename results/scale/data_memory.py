@@ -2,7 +2,6 @@
 
 # It takes 15 minutes on two cores.
 # It needs an idle machine, or the sampling may miss a short peak.
-from __future__ import annotations
 
 import csv
 import os

@@ -1,7 +1,5 @@
 """The tasks whose memory measure.py reports."""
 
-from __future__ import annotations
-
 from pydoc_data.topics import topics
 
 import torch

@@ -4,7 +4,6 @@ Each measurement is a new job, whose ranks run this file too. They communicate b
 """
 
 # It needs an idle machine with 20 GB of memory, and root for the latency.
-from __future__ import annotations
 
 import csv
 import json

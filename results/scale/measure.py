@@ -4,7 +4,6 @@ Each row is a new job of four ranks, which run this file too.
 """
 
 # It needs 16 GB of memory.
-from __future__ import annotations
 
 import csv
 import os

@@ -1,7 +1,5 @@
 """The tables and figures of README.md: python results/build.py topology"""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

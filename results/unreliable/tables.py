@@ -1,7 +1,5 @@
 """The tables of README.md: python results/build.py unreliable"""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from decentral.report import Run

@@ -1,7 +1,5 @@
 """Methods derive from `Algorithm`, and keep their run folders."""
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import fields
 from pathlib import Path

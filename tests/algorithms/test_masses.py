@@ -1,7 +1,5 @@
 """graph.weights = "uniform": every method is exact with it, or refuses it."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 import pytest

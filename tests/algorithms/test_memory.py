@@ -1,7 +1,5 @@
 """The peak memory of a round, compared with the arrays in its equations. NumPy reports its allocations to tracemalloc."""
 
-from __future__ import annotations
-
 import tracemalloc
 from typing import Any
 

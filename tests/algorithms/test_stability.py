@@ -1,7 +1,5 @@
 """The formulas behind "auto" are stable on a flat loss with real compressors, and not far below the limit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """`decentral check` on ranks: the report, its parts for a large cluster, and the suggested compressor."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """show, list, data, check, cite, compare: what a user types after a look at the README."""
 
-from __future__ import annotations
-
 import gc
 import json
 import re

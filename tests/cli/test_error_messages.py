@@ -1,7 +1,5 @@
 """Bad input: exit status 2, one sentence that names the key and the nearest known one, no traceback."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

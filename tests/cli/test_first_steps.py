@@ -1,7 +1,5 @@
 """`decentral init` and `decentral demo`. tests/documents/test_install.py runs both from a wheel, on ranks."""
 
-from __future__ import annotations
-
 import io
 import re
 import sys

@@ -1,7 +1,5 @@
 """Help, examples, suggestions and completion."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """`decentral list` gives each component its own description, within the terminal's width."""
 
-from __future__ import annotations
-
 import pytest
 
 from decentral import algorithms

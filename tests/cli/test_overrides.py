@@ -1,7 +1,5 @@
 """What --set does to the file: another component starts from its defaults, an empty value takes a key away."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The wrapper of `decentral launch`: which commands get it, what it records, and that a program runs as under plain Python."""
 
-from __future__ import annotations
-
 import os
 import py_compile
 import subprocess

@@ -1,7 +1,5 @@
 """Data tests never touch the user's cache, and reach the index only where they are marked `download`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The balanced Dirichlet partition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Package archives: verification, offline errors, and (marked `download`) the real data sets."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import sys

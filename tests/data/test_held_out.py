@@ -1,7 +1,5 @@
 """Rows that no agent trains on, and the metrics on them."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any

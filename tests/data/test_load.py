@@ -1,7 +1,5 @@
 """Named sets, their options, and the cache."""
 
-from __future__ import annotations
-
 import os
 import sys
 from multiprocessing import get_context

@@ -1,7 +1,5 @@
 """A column says which node has a row, by name."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Data from a user-defined function or a folder of images."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import ModuleType

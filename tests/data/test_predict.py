@@ -1,7 +1,5 @@
 """Predictions of a trained model for rows in the format of its training data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

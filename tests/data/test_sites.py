@@ -1,7 +1,5 @@
 """One file per agent, in one process: the same data as the pooled table, and what is refused."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from pathlib import Path

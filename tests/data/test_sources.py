@@ -1,7 +1,5 @@
 """Named sets from a publisher, a mirror and downloaded files. A server on loopback has small sets in each format."""
 
-from __future__ import annotations
-
 import bz2
 import errno
 import gzip

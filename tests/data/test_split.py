@@ -1,7 +1,5 @@
 """Splits: sizes, determinism, heterogeneity, and what a process gets of them."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Tables and configurations as people, Windows and spreadsheets save them."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import lzma

@@ -1,7 +1,5 @@
 """Text by role: rows, the characters that follow them, and the end of each role as the test set."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

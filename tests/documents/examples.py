@@ -17,8 +17,6 @@ A tutorial runs as its reader would run it, and so has other rules.
 - The first block is a ``pip install`` command. It is not run, but the others can import only what it would install.
 """
 
-from __future__ import annotations
-
 import glob
 import itertools
 import math

@@ -1,7 +1,5 @@
 """An environment in which Python can import only what `pip install "decentral[extras]"` would have installed."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

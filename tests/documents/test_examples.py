@@ -1,7 +1,5 @@
 """The examples of the README and the manual run. `examples.py` has the rules."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

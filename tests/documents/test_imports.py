@@ -3,8 +3,6 @@
 Imports inside functions and under `TYPE_CHECKING` count. Components that a registry imports by name do not.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The installed package is found from every folder, and a wheel is enough to work without the clone."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`decentral launch` and launch/mpirun.sh, with a launcher in place of mpirun that prints what it is given."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The README and the manual agree with the code: generated pages, and the tables of names. MkDocs checks the manual's links."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import runpy

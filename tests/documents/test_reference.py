@@ -1,7 +1,5 @@
 """The Python reference has every public name and argument, and its examples run."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """The whole script of the page on `compress` trains on two ranks."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

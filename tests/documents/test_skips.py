@@ -1,7 +1,5 @@
 """With --strict-skips, an unlisted skip or a failed C build fails the suite."""
 
-from __future__ import annotations
-
 import getpass
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The plugins of the suite: time limits, the selection of files and cases, processor times and warm starts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from itertools import combinations

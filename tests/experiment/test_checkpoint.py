@@ -1,7 +1,5 @@
 """A state saved on one layout continues on another with the same bits, for every registered method."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import dataclass, fields

@@ -1,7 +1,5 @@
 """The estimate of memory: what counts once, what counts for every rank, and whose limit holds."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

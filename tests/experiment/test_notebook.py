@@ -1,7 +1,5 @@
 """Without a command line: a configuration from Python values, and results that are read back."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`published = true`: defaults, "auto" and `decentral tune` stay within each method's paper."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 import numpy as np

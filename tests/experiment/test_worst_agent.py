@@ -1,7 +1,5 @@
 """The metrics of the worst agent: `grad_norm_sq_worst` and `gap_worst`."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

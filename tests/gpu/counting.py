@@ -3,8 +3,6 @@
 bash launch/mpirun.sh -n 3 .venv-gpu/bin/python -m tests.gpu.counting job.toml graph=ring:3
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections import Counter

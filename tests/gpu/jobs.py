@@ -1,7 +1,5 @@
 """Short jobs, and their comparison between the CPU and the GPU."""
 
-from __future__ import annotations
-
 import numpy as np
 
 import decentral

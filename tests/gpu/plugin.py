@@ -1,7 +1,5 @@
 """The rules of the stage `gpu`: which tests it runs, and that a race or a missing device is a failure."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Graphs as arrays of arcs: their properties, and the errors for invalid input."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The matchings of static and time-varying graphs, and the topology "one-peer"."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 import pytest

@@ -1,7 +1,5 @@
 """Graphs that change from round to round: their matrices, when all agents agree, and what is sent."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Mixing matrices and Laplacians: definitions, closed forms, large graphs, refusals."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import tracemalloc

@@ -1,7 +1,5 @@
 """Which processes are ranks, and the one message for those that were started together but cannot work together."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

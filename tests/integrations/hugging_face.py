@@ -1,7 +1,5 @@
 """What the tests of Trainer and Accelerate share. Imports take longest, so each job runs many scenarios."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import runpy

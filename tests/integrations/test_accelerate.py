@@ -1,7 +1,5 @@
 """`Accelerator` on two ranks, against the same loop under DDP. The scenarios are in accelerate_scenarios.py."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

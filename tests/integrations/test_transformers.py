@@ -1,7 +1,5 @@
 """`Trainer` on two ranks, against the same training under DDP. The scenarios are in trainer_scenarios.py."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What holds in every round, whatever the data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import networkx as nx

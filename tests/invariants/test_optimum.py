@@ -3,8 +3,6 @@
 ``DECENTRAL_OPTIMA=500`` draws more configurations.
 """
 
-from __future__ import annotations
-
 import os
 import warnings
 

@@ -3,8 +3,6 @@
 Run under mpirun: every rank computes the in-process answer as well and compares its own rows with it, bit for bit.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import nullcontext
 

@@ -1,7 +1,5 @@
 """A set-up is a value, and `rounds` is the only loop over rounds."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 from pathlib import Path

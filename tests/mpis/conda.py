@@ -1,7 +1,5 @@
 """The conda environments with other MPIs, which environments.sh creates."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

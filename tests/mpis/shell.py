@@ -1,7 +1,5 @@
 """A working folder in which a user starts jobs with one MPI."""
 
-from __future__ import annotations
-
 import os
 import pty
 import shutil

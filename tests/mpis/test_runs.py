@@ -1,7 +1,5 @@
 """Runs on MPICH and Intel MPI, started as a user starts them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Collective calls accept arrays in any memory layout, and move at most `LIMIT` bytes in one MPI call."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

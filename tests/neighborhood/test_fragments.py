@@ -1,7 +1,5 @@
 """Long messages post a bounded number of operations, and both ends split them alike."""
 
-from __future__ import annotations
-
 import time
 
 import numpy as np

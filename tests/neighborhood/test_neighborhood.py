@@ -1,7 +1,5 @@
 """These tests check the operations of a neighborhood in one process. tests/layout checks them under MPI."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 import pytest

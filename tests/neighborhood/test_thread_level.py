@@ -1,7 +1,5 @@
 """Below MPI_THREAD_MULTIPLE only the thread that started MPI calls it."""
 
-from __future__ import annotations
-
 import pytest
 
 from decentral.launcher import launched

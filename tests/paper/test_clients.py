@@ -1,7 +1,5 @@
 """What is known of federated methods: which are exact, what stays constant in every round, and what local steps save."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

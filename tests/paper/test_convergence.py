@@ -1,7 +1,5 @@
 """Each test checks one claim about a method's convergence, most of them on the problem `cases.p100`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

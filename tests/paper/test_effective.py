@@ -1,7 +1,5 @@
 """The effective number of neighbors, and the table of "Beyond spectral gap" (Vogels et al. 2022), which it predicts."""
 
-from __future__ import annotations
-
 import pytest
 from scipy.optimize import brentq, minimize_scalar
 

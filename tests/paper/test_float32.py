@@ -3,8 +3,6 @@
 The incremental forms are written here, as papers and public code have them: they are what the package does not do.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

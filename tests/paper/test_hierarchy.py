@@ -1,7 +1,5 @@
 """Hierarchical aggregation: T cohorts of K rounds cost (c₁ K + c₂) T, and FedAvg can keep a cohort as SPPM-AS does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -10,8 +10,6 @@ the path 522 (604), the star 232 (297), and the seven methods of the table of co
 The nonconvex problem takes 994 rounds (195), with SAGA as with full gradients, and its count is not tested.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import networkx as nx

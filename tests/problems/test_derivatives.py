@@ -1,7 +1,5 @@
 """Gradients by central differences, batched rows against single rows, estimators unbiased, reference optimum."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from pathlib import Path
 from types import SimpleNamespace

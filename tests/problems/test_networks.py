@@ -1,7 +1,5 @@
 """Each network that a configuration can name trains in a few rounds, and is judged on rows that it has not seen."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """data.weighting = "samples" minimizes the loss of the pooled samples, as scikit-learn does."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from scipy.sparse import csr_array

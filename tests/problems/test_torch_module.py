@@ -1,7 +1,5 @@
 """A PyTorch module as the loss: it matches the closed-form loss in any layout, and unsupported modules are rejected."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -1,7 +1,5 @@
 """Federated methods that must coincide, with each other, with gradient descent, and with the texts of their papers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """K-GT against gradient tracking and Scaffold."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 import pytest

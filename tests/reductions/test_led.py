@@ -1,7 +1,5 @@
 """LED against the methods that it generalizes."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Methods with momentum for heterogeneous data: their recursions with a dense W, reductions and invariants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """AdamW and momentum agree with PyTorch, in methods and in estimators, and gossip keeps the moments valid."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

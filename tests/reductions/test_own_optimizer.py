@@ -1,7 +1,5 @@
 """All-reduce, DiLoCo, NoLoCo and SparseLoCo: what they reduce to, what they conserve, and the bytes that they count."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

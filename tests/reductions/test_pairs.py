@@ -1,7 +1,5 @@
 """The pairs method: its equations, bytes, invariants and reductions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """PowerGossip on a model with matrices and vectors: a transcription, its invariants, and equal bits on ranks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """The primal-dual method and LT-ADMM-CC inside the optimizer: their equations, invariants, reductions and messages."""
 
-from __future__ import annotations
-
 import tracemalloc
 from copy import deepcopy
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Special cases of methods that must coincide."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import networkx as nx

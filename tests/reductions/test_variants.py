@@ -1,7 +1,5 @@
 """Our variants of published methods: their equations, their reductions, and the names that reports give them."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 import pytest

@@ -1,7 +1,5 @@
 """Tables become dataclasses: what is converted, what is refused, and by which sentence."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Literal
 

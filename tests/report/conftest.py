@@ -1,7 +1,5 @@
 """Run folders as the recorder leaves them, made up: nine methods on a ring of eight agents."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Comparisons at a budget: pandas on the files trace.csv is the oracle of each view."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

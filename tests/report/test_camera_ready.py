@@ -1,7 +1,5 @@
 """The bits, the ranges over seeds and the paragraph on the set-up agree with the runs."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The user chooses metrics, costs and scales, and several reports fit into one paper."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A comparison shows the settings in which its rows differ, with the values that the runs were given."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Users' text stays text in figures, LaTeX, CSV, the terminal, the page and printed commands."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

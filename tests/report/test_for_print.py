@@ -1,7 +1,5 @@
 """From a study or from outcomes to tables and figures that a paper can use unchanged."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The heat map of methods against graphs, and what the other figures of a study of graphs show and leave out."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import combinations
 from pathlib import Path

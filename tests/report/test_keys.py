@@ -1,7 +1,5 @@
 """A report takes the meaning of a key from its role, and keeps messages for the author out of a paper."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

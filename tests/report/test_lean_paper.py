@@ -1,7 +1,5 @@
 """A report for a paper has each figure once, states its model of time, and repeats no name in a legend."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tables, legends and listings tell a published method from a variant and from a reconstruction."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """Users name their graphs, and a method has one label in all settings."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

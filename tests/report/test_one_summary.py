@@ -1,7 +1,5 @@
 """The summary of generated runs equals that of pandas, in any order of the runs, and each view shows the same."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """What a page and the demo show first, and what they fold away."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tables and figures for a paper, and the notes on results that would mislead."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

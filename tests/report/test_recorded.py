@@ -1,7 +1,5 @@
 """A study and a comparison show each distinct warning and cause of their runs once, with the rows that had it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Many runs are one tidy table, repeats over seeds are one row and one curve, and 600 fit a page."""
 
-from __future__ import annotations
-
 import csv
 import io
 import sys

@@ -1,7 +1,5 @@
 """Seconds on a network are a cost like the others. The oracle is their closed form for NIDS on a switch."""
 
-from __future__ import annotations
-
 import io
 import re
 from pathlib import Path

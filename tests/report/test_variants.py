@@ -1,7 +1,5 @@
 """The report of a user's variant: how it differs from its parent, its grid over two factors, and its own objects."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The committed folders under results/, as opposed to those that studies write there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]

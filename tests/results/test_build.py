@@ -1,7 +1,5 @@
 """results/build.py on a tiny study."""
 
-from __future__ import annotations
-
 import sys
 from math import inf, nan
 from pathlib import Path

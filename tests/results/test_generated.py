@@ -1,7 +1,5 @@
 """No table or figure under results/ is made by hand."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

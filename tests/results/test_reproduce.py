@@ -1,7 +1,5 @@
 """launch/reproduce.sh, in a checkout whose programs only record how they were called."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

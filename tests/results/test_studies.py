@@ -1,7 +1,5 @@
 """The committed studies still load and start."""
 
-from __future__ import annotations
-
 import tomllib
 from functools import cache
 from pathlib import Path

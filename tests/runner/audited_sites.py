@@ -1,7 +1,5 @@
 """Runs with one file per agent under mpirun. Each rank writes the paths that it has touched and the bytes that it has sent."""
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings

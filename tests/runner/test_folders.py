@@ -1,7 +1,5 @@
 """What a crash, a full disk or a second run does to a run folder: nothing is lost, and nothing is silently wrong."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

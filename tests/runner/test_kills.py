@@ -4,8 +4,6 @@ DECENTRAL_KILLS=100 python -m pytest -s tests/runner/test_kills.py -k killed    
 DECENTRAL_KILLS=20 python -m pytest -s tests/runner/test_kills.py -k hosts       # runs in which hosts are lost for good
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

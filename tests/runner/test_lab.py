@@ -1,7 +1,5 @@
 """Several machines, as launch/lab.sh makes them: the same bits as in one process, and what happens when one of them dies."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ DECENTRAL_LOSSES=100 python -m pytest -s tests/runner/test_losses.py -k random  
 DECENTRAL_LOSSES=100 python -m pytest -s tests/runner/test_losses.py -k hosts      # and whole hosts, in a laboratory of three
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

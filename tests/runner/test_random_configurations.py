@@ -7,8 +7,6 @@ values are plausible, some are odd. 60 configurations run with all tests; for mo
     python -m tests.runner.test_random_configurations 1234 1235
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import inspect

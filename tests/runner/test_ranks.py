@@ -1,7 +1,5 @@
 """Trouble under mpirun: one sentence, the right exit status, and an end within seconds. Each test starts its own ranks."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

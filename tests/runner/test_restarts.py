@@ -1,7 +1,5 @@
 """A run restarts with other step sizes if those on "auto" fail."""
 
-from __future__ import annotations
-
 import json
 import signal
 from typing import Any

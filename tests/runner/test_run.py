@@ -1,7 +1,5 @@
 """A run and its folder: what is in it, when it is run again, how it stops and goes on."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

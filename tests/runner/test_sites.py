@@ -1,7 +1,5 @@
 """One file per agent on several ranks: what a rank opens, what it sends, and that the result is that of one process."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What ranks find out together when a run starts, and what they write together; `test_ranks.py` has what ends processes."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

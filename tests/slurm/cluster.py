@@ -1,7 +1,5 @@
 """A real Slurm with two nodes, in namespaces of its own. Its key, configuration and state are in one temporary folder."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What `decentral launch` decides in a job, with answers of Slurm versions and sites that the test cluster cannot give."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Jobs on a real Slurm. They mostly wait, so all selected cases run at the same time, each in a thread and a folder of its own."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """A study, and a tuning, can give every method the same samples per round."""
 
-from __future__ import annotations
-
 import pytest
 import tomli_w
 

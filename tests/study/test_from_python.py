@@ -1,7 +1,5 @@
 """`decentral.run_study`, and the tuning of a whole study."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

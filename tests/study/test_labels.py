@@ -1,7 +1,5 @@
 """`algorithm.label` in runs and studies, and `decentral cite` of a study."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A study and its comparison name the keys that were dropped, that differ, and that have no effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from decentral.report import groups, read_runs, table

@@ -1,7 +1,5 @@
 """`decentral study`: a file defines its runs, and each is executed once, also with several processes and interruptions."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

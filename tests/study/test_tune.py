@@ -1,7 +1,5 @@
 """`decentral tune`: "auto" first, as many trials for each method, shared by processes, and the best one runs."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`decentral tune` with rounds = "auto": complete runs that vary step sizes, batch and local steps, and are cut off."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`decentral tune` goes on after trials that diverge or raise an error, and counts its validation as work."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

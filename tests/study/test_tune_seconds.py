@@ -1,7 +1,5 @@
 """`decentral tune` minimizes the seconds on a network."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run methods on the host and on the GPU's stand-in."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """The emulated hosts of launch/lab.sh."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Start programs under mpirun."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

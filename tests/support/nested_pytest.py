@@ -1,7 +1,5 @@
 """Run pytest from a test."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

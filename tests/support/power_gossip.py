@@ -1,7 +1,5 @@
 """A small run of PowerGossip."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find the descendants of a process."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

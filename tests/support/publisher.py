@@ -1,7 +1,5 @@
 """A local server in place of a dataset's publisher."""
 
-from __future__ import annotations
-
 import bz2
 import os
 import threading

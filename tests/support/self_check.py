@@ -1,7 +1,5 @@
 """Run the self-check of a GPU on the stand-in."""
 
-from __future__ import annotations
-
 import json
 import warnings
 

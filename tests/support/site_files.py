@@ -1,7 +1,5 @@
 """Write a data file for each site."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

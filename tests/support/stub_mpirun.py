@@ -1,7 +1,5 @@
 """A machine whose mpirun is a stub."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A watch that notes what a run tells it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

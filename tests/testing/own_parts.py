@@ -1,7 +1,5 @@
 """A user-defined compressor, problem and estimator, named in a configuration as "own_parts.py:Short", for example."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

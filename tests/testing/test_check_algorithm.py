@@ -1,7 +1,5 @@
 """`check_algorithm` finds each way of breaking the contract, and passes every registered method."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields, replace
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """`check_compressor` and `check_problem` find each way of breaking a contract."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any

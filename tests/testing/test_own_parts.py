@@ -1,7 +1,5 @@
 """A compressor, a problem and an estimator from a user's file: their contracts, and runs in one process and on ranks."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

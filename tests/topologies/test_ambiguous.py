@@ -1,7 +1,5 @@
 """Graph files that could be read as another graph, files of weights, and files that are too large."""
 
-from __future__ import annotations
-
 import gzip
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Real-world graph files give the right graph and node names, or an error that names the cause."""
 
-from __future__ import annotations
-
 import bz2
 import gzip
 import json

@@ -1,7 +1,5 @@
 """A separator that may be part of the names is not guessed, and the namespace of an XML file does not matter."""
 
-from __future__ import annotations
-
 import networkx as nx
 import pytest
 

@@ -1,7 +1,5 @@
 """Graph families, files and functions: their properties, reproducibility and error messages."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Random training scripts for `decentral.torch.join`, as data. `script_runner.py` executes them."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 from enum import Enum

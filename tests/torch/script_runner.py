@@ -3,8 +3,6 @@
 A run communicates only through `peers`, except in a `BadBatch`. What concerns several ranks is recorded, and compared when the run is over.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A training loop of one's own computes what a configured run computes, on ranks and alone; what cannot be trained says so."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The refinement "+dsnot-authors" against the rule of the authors' code, written out for one row at a time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

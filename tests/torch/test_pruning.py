@@ -1,7 +1,5 @@
 """Pruning: scores that are others in special cases, masks of the right size, and the same ones however the samples are split."""
 
-from __future__ import annotations
-
 from collections import UserDict
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 The seeds are fixed, so a correct `join` never fails. DECENTRAL_SCRIPTS=COUNT or COUNT:FIRST_SEED chooses others.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

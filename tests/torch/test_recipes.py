@@ -1,7 +1,5 @@
 """The example of a plain loop, unchanged, on two ranks: it trains one model, and resumes an interrupted run exactly."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

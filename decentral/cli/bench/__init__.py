@@ -9,8 +9,6 @@ decentral launch -n 8 bench exchange    an exchange on a ring against plain MPI 
 decentral launch -n 4 bench ddp         a training step against DistributedDataParallel and its hooks
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -14,8 +14,6 @@ Memory and time are measured in separate passes, so that neither depends on what
 In the first, freed arrays return to the system at once; in the second, they never do.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import math

@@ -4,8 +4,6 @@ The baseline uses persistent sends and receives. The variants take turns, and th
 LEAD with 4 bits per entry is timed too, without a baseline.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

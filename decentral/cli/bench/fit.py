@@ -4,8 +4,6 @@ The script runs L-BFGS on whitened columns, with an all-reduce for each gradient
 same ranks. The times include the set-up, and are the sums over the ranks.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Times of the kernels on the current GPU, beside a copy on the device and `torch.topk`. `decentral check --gpu` prints them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

@@ -13,8 +13,6 @@ This process keeps freed memory for reuse, as a run does, which favors code with
 in a separate process with the default allocator settings, and "PyTorch eager, memory kept" in this one.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

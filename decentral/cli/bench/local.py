@@ -1,7 +1,5 @@
 """The processor time of a local SAGA step on one sample, beside that of scikit-learn's SAGA on the same samples."""
 
-from __future__ import annotations
-
 import time
 import warnings
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@
 The loop is the same rounds as a plain program: Python over agents, NumPy on the row of each.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

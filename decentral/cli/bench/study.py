@@ -4,8 +4,6 @@ Both run LT-ADMM-CC (form A, SAGA, 8 bits) on logistic regression with generated
 gradient norm. The script steps all seeds at once, and stores nothing. The study's time includes the start of Python.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

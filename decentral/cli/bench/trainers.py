@@ -1,7 +1,5 @@
 """One training loop under DistributedDataParallel, its communication hooks and `decentral.torch.join`."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import socket

@@ -1,7 +1,5 @@
 """The problem and the graph that the benchmarks share."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

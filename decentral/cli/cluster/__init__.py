@@ -4,8 +4,6 @@ Latency is half of a round trip, and bandwidth is that of the slower direction. 
 links.
 """
 
-from __future__ import annotations
-
 import io
 import time
 from contextlib import redirect_stdout

@@ -1,7 +1,5 @@
 """Set a configuration up, and model its step on the measured network."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from decentral import logs

@@ -1,7 +1,5 @@
 """`decentral check --gpu` on several ranks tries whether MPI can send GPU memory."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.kernels import devices

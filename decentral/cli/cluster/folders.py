@@ -1,7 +1,5 @@
 """Whether all ranks see the same folders. Rank 0 writes a token into each, and the others look for it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

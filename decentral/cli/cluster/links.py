@@ -1,7 +1,5 @@
 """Latency and bandwidth between neighboring ranks."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Where the ranks run, and with which software."""
 
-from __future__ import annotations
-
 import os
 import platform
 from collections.abc import Sequence

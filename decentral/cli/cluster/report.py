@@ -1,7 +1,5 @@
 """The lines of the report, and the problems that it ends with."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from decentral.errors import counted, listed

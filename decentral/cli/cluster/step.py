@@ -1,7 +1,5 @@
 """The seconds of a step of a configuration, modelled on the measured links."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

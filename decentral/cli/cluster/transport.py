@@ -1,7 +1,5 @@
 """How MPI moves bytes between hosts, and the setting of TCP that slows distant ones."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 Only the standard library is imported here: a launch should cost little, and launch/setup.sh uses it before anything is installed.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """What Open MPI needs for a job on several hosts: a placement, the ranks' environment, and settings for its connections."""
 
-from __future__ import annotations
-
 import math
 import re
 import socket

@@ -4,8 +4,6 @@ A rank outside a run dies of SIGTERM at once, and mpirun then kills the others. 
 a process ignores by default. A run catches it until it has written its checkpoint, and Linux shows who catches a signal.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -8,8 +8,6 @@
 | srun     | the `--mpi` protocol of the MPI library  | kills the ranks               | kills at two in a second   |
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """The hosts that a hostfile or `--host` names."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection

@@ -3,8 +3,6 @@
 mpirun does not start while a host is missing, and may wait for it without a word.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`decentral launch` in a job of Slurm: the command of this job, and the choice between srun and mpirun."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

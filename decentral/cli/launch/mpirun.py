@@ -1,7 +1,5 @@
 """Find and start the program that starts the ranks. `families` chooses its flags and variables."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

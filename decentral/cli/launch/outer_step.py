@@ -3,8 +3,6 @@
 A launcher inherits them in that step, and also in a job that was submitted from it. The next srun would read them as options.
 """
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -3,8 +3,6 @@
 Our defaults are environment variables, which would override a parameter file. So they must leave out what is set already.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

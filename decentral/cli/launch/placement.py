@@ -1,7 +1,5 @@
 """Decide on which hosts each start of a job runs, and wait for hosts that it cannot do without."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

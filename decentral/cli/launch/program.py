@@ -1,7 +1,5 @@
 """The command that the ranks run: its short forms, and what it asks of MPI."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

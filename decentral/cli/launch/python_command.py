@@ -4,8 +4,6 @@ There is no wrapper under launch/mpirun.sh, with the options -i, -x and --, or f
 Nor is there one for another Python, or for a Python that a shell script starts.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

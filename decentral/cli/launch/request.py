@@ -1,7 +1,5 @@
 """The arguments of `decentral launch`: its own options, those of mpirun, and the command."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Restart a user's script after a failure. With --min-hosts, it goes on with the hosts that answer."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """What Slurm knows of the job that this process is in: from its variables, and from its commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Pass SIGTERM and Ctrl-C on to the ranks, so that they have time to save. Open MPI's mpirun would kill them at once."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

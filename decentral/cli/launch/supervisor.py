@@ -4,8 +4,6 @@ The exit status of mpirun does not say whether a run has ended: it may be 0 afte
 of `decentral.transport.status` do.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

@@ -4,8 +4,6 @@
 clock, and sends the signal itself. Open MPI 4 signals only the first node, which suffices to stop a run.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """Put `rank_start.py` before a user's program, with what no rank knows by itself: the others' hosts, and a port."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

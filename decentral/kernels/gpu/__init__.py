@@ -12,8 +12,6 @@ Each kernel is compiled at its first call for one dtype and code width, which ta
 CUPY_CACHE_DIR, by default ~/.cupy/kernel_cache.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The checks and conversions that the arguments of all CUDA kernels share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

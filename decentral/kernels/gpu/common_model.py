@@ -1,7 +1,5 @@
 """The passes of `algorithms.common_model` with `eden`. The arrays of the state may be ranges of columns."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Random numbers, with the bits of `decentral.random`."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.kernels import gpu

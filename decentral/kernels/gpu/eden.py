@@ -1,7 +1,5 @@
 """The rotated quantizer of `compressors.rotated`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

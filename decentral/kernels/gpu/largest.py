@@ -1,7 +1,5 @@
 """The selection of the k largest magnitudes, and the decoding of its payload."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The minibatch estimate of a linear model in two or three launches."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The exchange between two partners."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.kernels import gpu

@@ -1,7 +1,5 @@
 """The indices of a sparse message: their code, their draw, and the scattering of values to them."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.kernels import gpu

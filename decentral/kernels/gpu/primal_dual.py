@@ -1,7 +1,5 @@
 """The passes of the primal-dual methods over the parameters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

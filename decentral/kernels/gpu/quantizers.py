@@ -1,7 +1,5 @@
 """The quantizers on a grid, and signs."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """All local steps of a dense linear model in one launch."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.kernels import gpu

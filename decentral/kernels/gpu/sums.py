@@ -1,7 +1,5 @@
 """Sums over a neighborhood, and linear combinations of rows."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.kernels import gpu

@@ -1,7 +1,5 @@
 """What the figures show: the user's choice of metrics, costs and scales, and the rows of the comparison."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

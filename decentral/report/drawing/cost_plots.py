@@ -1,7 +1,5 @@
 """Figures of the cost to reach the target against a setting that varies, such as the graph or the compressor."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Nothing here touches matplotlib's global state: figures are made as objects and drawn under STYLE.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

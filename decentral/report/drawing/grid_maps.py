@@ -1,7 +1,5 @@
 """The heat map over two numeric keys of a method, such as the factors of two step sizes. It shows where the method is unstable."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace

@@ -1,7 +1,5 @@
 """The cells of a heat map: their texts, their ratios to the best, and their colors."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The heat map of methods against graphs, which shows the best method on each graph."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING

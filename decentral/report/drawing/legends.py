@@ -1,7 +1,5 @@
 """Legends that state a method, and the names of its varied settings, only once."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The points that figures show besides curves: where every agent met the target, and values too sparse for a line."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Draw a figure of the report onto the user's own matplotlib axes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The colors of the methods. Each built-in method has its own, so that the figures of all studies in a paper agree."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from decentral import algorithms

@@ -1,7 +1,5 @@
 """Arrange the panels of a figure. If two keys vary, one runs along the rows and the other along the columns."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Figures of progress over every cost, and the list of all figures of a report."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

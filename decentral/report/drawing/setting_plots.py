@@ -1,7 +1,5 @@
 """Figures of the graph and of the data partition."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The cost to reach the target against the number of agents, with a line for each method and family of graphs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any

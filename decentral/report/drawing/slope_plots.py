@@ -1,7 +1,5 @@
 """A cost to reach the target against the spectral gap or the number of agents, with each method's fitted slope."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

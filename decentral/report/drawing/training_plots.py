@@ -1,7 +1,5 @@
 """The figure of training.csv."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from decentral.report.drawing.figures import PAGE, Picture, blank, looks_of, styled

@@ -4,8 +4,6 @@ A smooth error lies between its two neighboring values. A noisy one may leave th
 between the rows nearby. This is an estimate: noise that no row shows cannot be allowed for.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """A budget such as 500 rounds, and what a run has recorded when it has spent that much."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

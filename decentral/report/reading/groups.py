@@ -1,7 +1,5 @@
 """Group the runs that differ only in their seeds. A group is one curve of a figure and one row of a table."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The configuration keys of stored runs: their roles, and which of them vary."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any

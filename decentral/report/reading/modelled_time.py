@@ -5,8 +5,6 @@ t_c that of exchanging a vector, and t_server that of the exchange between hub a
 method. `decentral.timing` has the seconds.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Change the varied settings of some runs into those that name their rows: graphs get labels, and tuned values are left out."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import product
 from typing import Any

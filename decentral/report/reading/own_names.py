@@ -1,7 +1,5 @@
 """The names under which a report shows the user's own classes and functions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The seconds that a stored run takes on a network, from the totals in its trace."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The study that `decentral tune` makes of stored runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

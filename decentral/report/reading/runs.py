@@ -1,7 +1,5 @@
 """Reading run folders: config.toml, run.json and trace.csv, finished or not."""
 
-from __future__ import annotations
-
 import glob
 import json
 import os

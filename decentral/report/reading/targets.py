@@ -1,7 +1,5 @@
 """Targets: their metrics and levels, when a run reached them, or why it did not."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any

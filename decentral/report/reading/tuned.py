@@ -1,7 +1,5 @@
 """Which values of a run `decentral tune` chose, and for which goal."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from functools import lru_cache

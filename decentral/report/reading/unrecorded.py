@@ -3,8 +3,6 @@
 With rounds = "auto", the metrics of the worst agent are in the first and the last row, and in few others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The work of the agents in a run whose record lacks it: one before 0.19.0, or one that has not ended."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral import estimators

@@ -1,7 +1,5 @@
 """The rows, columns and notes of a comparison at a budget."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """The columns of a comparison. A column that is listed here appears in every view."""
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The table of a comparison in the terminal."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """A comparison of runs: its rows, columns and notes. The terminal, LaTeX, the page, JSON, CSV and the frame only format it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Whether a metric means the same in several rows. Gradient norms and distances depend on the coordinates of the model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from decentral.metrics.names import GRADIENTS

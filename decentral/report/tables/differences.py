@@ -1,7 +1,5 @@
 """The settings in which the rows of a comparison differ, as a table of values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

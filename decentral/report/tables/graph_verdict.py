@@ -1,7 +1,5 @@
 """The verdict of a study that varies the graph: the graph that is the best for the most methods."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from decentral.report.drawing.cost_plots import by_method_and_graph

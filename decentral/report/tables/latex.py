@@ -1,7 +1,5 @@
 """The table of a comparison as LaTeX that fits a given width. It needs only the package booktabs."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import textwrap

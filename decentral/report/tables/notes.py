@@ -1,7 +1,5 @@
 """The notes below a table or figure: what the marks mean, and the facts that a reader needs to trust a number."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ A result is often known only within bounds: a run was cut off before the target,
 An order counts only if it holds for all values within these bounds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass

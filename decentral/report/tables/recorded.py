@@ -1,7 +1,5 @@
 """What the runs of a comparison recorded: each distinct warning, cause and event once, with the rows that had it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

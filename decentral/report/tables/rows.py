@@ -3,8 +3,6 @@
 The terminal, LaTeX, the page and the figures all read these rows, and aggregate nothing themselves.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Mapping, Sequence

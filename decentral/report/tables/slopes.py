@@ -1,7 +1,5 @@
 """The power law that each method's cost follows in the spectral gap or the number of agents."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """One table of many runs, a row per run: what varied, what it cost to reach a target, and facts of the graph."""
 
-from __future__ import annotations
-
 import csv
 import io
 import os

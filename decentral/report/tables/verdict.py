@@ -1,7 +1,5 @@
 """A comparison in words: what was run, and which method needed the least of each cost."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

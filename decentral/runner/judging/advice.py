@@ -4,8 +4,6 @@ Some causes have one remedy. For the others, the run is repeated in a temporary 
 (see `remedies`). If that works, the changes are taken back one by one. Those that cannot be taken back are the remedy.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Follow the metric of `record.best` through the rows of the trace."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from decentral.storage.records import Row

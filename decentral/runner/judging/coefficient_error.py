@@ -5,8 +5,6 @@ Any other run on a wide table warns unless ‖w − w*‖ ≤ ‖∇F(w)‖ / l2
 coordinates, and not the preconditioned one of the target.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The course of an attempt's error, as the judge's rules see it. It is the same on all ranks."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

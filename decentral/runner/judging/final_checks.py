@@ -4,8 +4,6 @@ The usual metrics are those of the mean model, which may be good although no age
 measurements include the agents' own models, whichever metrics the run records.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 They change no status. The first finding goes into run.json, and `advice` adds a remedy for its cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property

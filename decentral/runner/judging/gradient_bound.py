@@ -16,8 +16,6 @@ The gap is at least what a Newton step along the rows of U would gain, and a con
 (2) is the better bound if noise moves the models, and (3) if they drift.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from copy import copy

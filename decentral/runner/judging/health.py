@@ -5,8 +5,6 @@ The rules compare spans, which are the rounds from k to 2k, because single rows 
 complete span.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The rules of `health` read the trace, so both kinds of run share one diagnosis. Only rank 0 has that trace.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 

@@ -10,8 +10,6 @@ It applies rules at three times. They are chosen once, for the kind of run:
 All ranks reach the same ending. Only rank 0 has the whole trace, so only it applies the last two.
 """
 
-from __future__ import annotations
-
 import math
 
 from decentral import logs

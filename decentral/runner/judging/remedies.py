@@ -3,8 +3,6 @@
 They follow from the fields of the method and from its compressor, so they cover user-defined methods too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any

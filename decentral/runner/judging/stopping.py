@@ -4,8 +4,6 @@ A row of the trace may lack the metrics of the worst agent, which take N passes 
 shows that the run goes on, so all agents are evaluated only to confirm the target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 

@@ -12,8 +12,6 @@ The fit of an estimator may end a few rounds late. It makes one plain check, in 
 No decision depends on the clock or on how the snapshots are batched, so a run ends alike on any number of ranks.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import asdict, dataclass
 from typing import Any

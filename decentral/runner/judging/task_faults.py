@@ -1,7 +1,5 @@
 """Faults in a user's task that would otherwise look like faults of the method."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

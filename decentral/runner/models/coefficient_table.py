@@ -6,8 +6,6 @@
 "feature","ward=east",0.4
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

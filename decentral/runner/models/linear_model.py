@@ -1,7 +1,5 @@
 """The coefficients of a trained linear model, by name and in the units of the user's columns."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Find the run, and the model of that run, that a user asks for."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

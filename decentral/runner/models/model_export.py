@@ -1,7 +1,5 @@
 """Write a trained model to a file: the weights of a network, or the coefficients of a linear model."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

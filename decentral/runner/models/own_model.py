@@ -1,7 +1,5 @@
 """Return to each rank of a run with data.per_rank the final model of its agent."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.experiment.site_files import SiteTable

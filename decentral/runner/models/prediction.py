@@ -3,8 +3,6 @@
 decentral.predict("results/people-1a2b3c4d", rows)      # array(['rich', 'poor', ...])
 """
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """What a run did to the user's rows before its network saw them. Whoever takes the weights must do the same."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

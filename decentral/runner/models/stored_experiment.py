@@ -1,7 +1,5 @@
 """The configuration of a stored run, for code that needs only its model."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from decentral.experiment.parsing import Override, load

@@ -1,7 +1,5 @@
 """How a stored run differs from the one that is asked for: in its keys, its files or its code."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

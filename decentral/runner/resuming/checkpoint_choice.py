@@ -5,8 +5,6 @@ changed. Keys, files and code are compared first. The length, the data and the m
 stage of the set-up, so the driver loads each proposed checkpoint's problem before `Choice.takes` decides.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from glob import escape

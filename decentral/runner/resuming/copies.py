@@ -4,8 +4,6 @@ A copy follows rank 0's folder at the start, at each checkpoint and at the end. 
 the first host of a resume. docs/internals/run-folder.md explains the order of the steps.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator, Mapping

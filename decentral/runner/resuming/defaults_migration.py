@@ -3,8 +3,6 @@
 The stored run keeps its own defaults, which may name another folder.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from glob import escape

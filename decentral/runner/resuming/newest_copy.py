@@ -4,8 +4,6 @@ Rank 0 chooses the checkpoint to continue from, and the other disks then follow 
 a disk with a newer checkpoint has. Nothing is written unless that checkpoint is intact, and has the inputs of this job.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the rounds before a checkpoint mean for the run that continues from it: its rows, its ending and its best model."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ of the remaining agents. Copies of neighbors, duals and trackers are then consis
 any start reaches the optimum of the remaining agents. No common round is needed: models of adjacent rounds are as good a start.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 

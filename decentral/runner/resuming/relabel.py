@@ -1,7 +1,5 @@
 """Update `algorithm.label` and `graph.label` of a stored run. They are not in the digest, so changing them does not repeat the run."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from typing import Any

@@ -1,7 +1,5 @@
 """A result of another version may be impossible to compute again, so it stays in place until its replacement is complete."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Decide whether a run returns its stored result. `checkpoint_choice` decides where one that does not starts."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Each rank writes those of its agents to FOLDER/tables/AGENT/ on its own host. In
 random token that names these files.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import suppress

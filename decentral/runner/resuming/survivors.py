@@ -1,7 +1,5 @@
 """The commands with which the remaining sites of a network's run go on, after a host has taken its parts away."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 

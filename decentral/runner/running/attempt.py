@@ -1,7 +1,5 @@
 """One attempt: the rounds of one set of agents with one set of step sizes, until its `Judge` ends it."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence

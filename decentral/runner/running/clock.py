@@ -4,8 +4,6 @@ With a bandwidth or a latency it is in seconds; see `decentral.timing`. Otherwis
 takes t_c per vector, and nothing overlaps.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from decentral.algorithms.cohorts import vector_price

@@ -1,7 +1,5 @@
 """The all-reduce by which ranks learn of signals and of due checkpoints, without waiting for the slowest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

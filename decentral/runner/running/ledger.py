@@ -1,7 +1,5 @@
 """What an attempt measures, and what is known of it so far. Its judge and its sinks read it."""
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Iterable

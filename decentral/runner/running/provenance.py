@@ -1,7 +1,5 @@
 """The content of run.json before round 0: the method, problem and machines, the command line and the git commit."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from functools import cache

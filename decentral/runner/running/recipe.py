@@ -1,7 +1,5 @@
 """What applies to a run: its schedule, its patience and its current step size, as entries of run.json and in words."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from msgspec import to_builtins

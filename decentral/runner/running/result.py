@@ -1,7 +1,5 @@
 """The result of an attempt: its ending, its final models and its totals."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

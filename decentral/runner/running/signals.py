@@ -1,7 +1,5 @@
 """SIGINT and SIGTERM during the rounds of a run."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

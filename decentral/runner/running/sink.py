@@ -1,7 +1,5 @@
 """The interface through which an attempt hands on what it computes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from decentral.runner.outcome import Ending

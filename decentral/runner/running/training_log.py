@@ -1,7 +1,5 @@
 """The rows of training.csv: the loss and the gradient norm of a task's steps, over all agents."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

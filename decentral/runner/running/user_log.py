@@ -1,7 +1,5 @@
 """Pass rows to the function of `record.log` in a thread, so that no round waits for a tracker."""
 
-from __future__ import annotations
-
 import atexit
 import inspect
 import math

@@ -3,8 +3,6 @@
 A `Device` gets a method for each row. A run's self-check, `decentral check --gpu` and the tests loop over the rows.
 """
 
-from __future__ import annotations
-
 from decentral.self_check.operations import (
     common_model,
     draws,

@@ -1,7 +1,5 @@
 """The passes of exchange = "mean". Their C versions take one agent at a time, and `algorithms.common_model` calls those."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Random numbers."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.random import Generator
 

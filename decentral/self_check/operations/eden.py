@@ -1,7 +1,5 @@
 """The rotated quantizer."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The minibatch estimate of a linear model."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A row of the table of kernels."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import wraps

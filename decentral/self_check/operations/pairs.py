@@ -1,7 +1,5 @@
 """The exchange between two partners."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The passes of the primal-dual methods."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.random import Generator
 

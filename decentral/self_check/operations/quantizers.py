@@ -3,8 +3,6 @@
 An output is zeroed first, so that it is harmless until `Device.fetch` raises the flagged error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import Any

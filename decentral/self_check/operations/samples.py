@@ -4,8 +4,6 @@ Samples have a generator of their own, so they change no draw of a run. They hol
 float32 operations treat as zero.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Signs, top-k, and the indices of sparse messages."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

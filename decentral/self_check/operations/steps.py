@@ -1,7 +1,5 @@
 """The local steps of a linear model."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -3,8 +3,6 @@
 The sums of a run without kernels use a sparse matrix of SciPy, which has no fixed order on a device.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -8,8 +8,6 @@ Both cost time, and must begin on all ranks in the same pass. So each rank inspe
 as *votes* along with the norms.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Any
 

@@ -5,8 +5,6 @@ matrix is divided by r_i c_j / t: the norms of its row, of its column and of the
 A row or column that is zero on all ranks, such as an unused row of an embedding, then stays exactly zero.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ Every transfer is an all-to-all call on the model's own process group, with empt
 New groups would need the help of all ranks of the job, also of those that do not train this model.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

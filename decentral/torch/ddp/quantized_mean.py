@@ -8,8 +8,6 @@ In both, each node receives one slice from all others, adds its own, and sends t
 These two hops send as many entries as a ring of the N nodes, whose 2 (N − 1) hops would each queue behind other buckets.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass, field

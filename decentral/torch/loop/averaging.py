@@ -1,7 +1,5 @@
 """This module averages the models of all ranks, either into a copy or in place."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Iterator

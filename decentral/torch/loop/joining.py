@@ -1,7 +1,5 @@
 """Builds the training that `join` returns, and describes it to the user."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

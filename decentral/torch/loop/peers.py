@@ -1,7 +1,5 @@
 """This module defines `join`, and the `Peers` object that it returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """The benches run and their figures are figures; how fast is theirs to say."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import math

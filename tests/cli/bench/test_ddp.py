@@ -1,7 +1,5 @@
 """`decentral bench ddp` runs every variant and reports consistent figures. No test asserts a time."""
 
-from __future__ import annotations
-
 import json
 import platform
 import subprocess

@@ -3,8 +3,6 @@
 This module is imported at the start of Python, so it imports NumPy only when CuPy has done so.
 """
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import math

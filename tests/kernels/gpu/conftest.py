@@ -1,7 +1,5 @@
 """The CUDA kernels where there is a device, and on the CPU by emulator.h, through the same decentral/kernels/gpu."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import platform

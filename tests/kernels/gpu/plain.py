@@ -4,8 +4,6 @@ The fallback may wait for the device, so it may read numbers. Each function and 
 `packbits` and `unpackbits` take no axis and no count.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import numpy as np

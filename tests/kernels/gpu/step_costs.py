@@ -1,7 +1,5 @@
 """Count the launches and the waits of a training step on the stand-ins, for a model with the tensors of a transformer."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import contextmanager
 from functools import cache

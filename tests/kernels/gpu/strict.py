@@ -15,8 +15,6 @@ do so before you add one. Left out for what that version does:
 - `view` does not check alignment, and a misaligned access ends the CUDA context.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Runs with device = "cuda" on a stand-in for CuPy match the CPU, and synchronize only where documented."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

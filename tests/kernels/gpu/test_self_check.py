@@ -1,7 +1,5 @@
 """A device checks its kernels, and goes on with plain CuPy operations where they fail. On the stand-in."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import re

@@ -10,8 +10,6 @@ PyTorch's allocator, or on a `SideStream` with CuPy's own pool. The stand-ins se
 background. Only decentral/torch/gpus.py sees this `torch.cuda`, unless the test calls `configured`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import weakref

@@ -1,7 +1,5 @@
 """These checks validate the model and the optimizer that are passed to `join`."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks what a script has done between `join` or `resume` and its first step: the weights it loaded, and its batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from decentral.errors import several

@@ -4,8 +4,6 @@ All ranks begin with the same weights, so equal gradients indicate equal data. I
 gradients differ, the inputs of the model are compared instead.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from typing import Any

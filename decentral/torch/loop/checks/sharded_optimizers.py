@@ -3,8 +3,6 @@
 They assume that all ranks have the mean gradient. Under `join`, each parameter would learn from the data of one rank.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ A rank also waits for slower ranks, which parts do not help. So the ranks find o
 in each exchange of a window. Only the time beyond that is blamed on the bytes and the latency.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable

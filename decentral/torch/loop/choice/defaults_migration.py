@@ -1,7 +1,5 @@
 """The defaults of older releases, so that a saved state resumes with the method that made it. A new training needs none."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from enum import IntEnum
 from functools import partial

@@ -1,7 +1,5 @@
 """The method and the graph of a training, with the defaults and the limits of the user's own loop."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

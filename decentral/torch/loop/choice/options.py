@@ -1,7 +1,5 @@
 """The arguments of `join`, from its keywords or from a file."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """The table that selects a method for the arguments of `join`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from typing import Any

@@ -1,7 +1,5 @@
 """What `join` knows about each method, beyond the method's own class."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any

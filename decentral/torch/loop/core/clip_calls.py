@@ -1,7 +1,5 @@
 """Relates the calls of clipping to each other: within a step, and between the steps and the ranks."""
 
-from __future__ import annotations
-
 import math
 import weakref
 from dataclasses import dataclass, field

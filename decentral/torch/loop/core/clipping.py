@@ -5,8 +5,6 @@ rank folds its gradient, with random signs, into a short vector. This *sketch* i
 of the ranks' sketches has about the norm of their mean gradient.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """What the ranks have done since their last steps, and what follows for the model with which `close` leaves each."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from dataclasses import astuple, dataclass, field

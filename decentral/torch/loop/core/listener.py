@@ -1,7 +1,5 @@
 """What the events of a model's optimizers mean for its training."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Any
 

@@ -5,8 +5,6 @@ of the weights to measure drift. It also forwards requests for a *review*, a col
 which tensors are exchanged, and the learning rates. A review is scheduled late enough for the request to reach every rank.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ But each is a thin wrapper that turns autograd off and calls the real function, 
 Two methods of `GradScaler` are wrapped. Under `join` one rank can overflow alone, and it must still exchange.
 """
 
-from __future__ import annotations
-
 import inspect
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """Decides with the other ranks who trains a model, and which of its tensors they exchange."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The method's replicas and dual variables belong to the earlier weights, so it mu
 `load_state_dict`. A direct write shows in a sample of the weights. Most are harmless, and a restart would cost accuracy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, field

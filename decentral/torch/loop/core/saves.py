@@ -1,7 +1,5 @@
 """What a training remembers of its checkpoints. The folder `saving` writes and reads them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 

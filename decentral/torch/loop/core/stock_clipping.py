@@ -3,8 +3,6 @@
 `patches` calls these functions with the real one and the open trainings. For other parameters, the real function runs.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -4,8 +4,6 @@ An *idle* step is one in which a rank takes part in the exchange without a gradi
 call or its script has skipped the step.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import AbstractContextManager, nullcontext
 

@@ -1,7 +1,5 @@
 """The training of one model on this rank: the objects that it consists of, and the order of a step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

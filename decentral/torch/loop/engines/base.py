@@ -1,7 +1,5 @@
 """This module defines the interface between the training of a model and the communication of its method."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 

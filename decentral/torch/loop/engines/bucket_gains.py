@@ -1,7 +1,5 @@
 """The gains that the optimizers report for a bucket. Adjacent tensors share their launches, of which a step has few to spare."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """A compressor for a row that holds ranges of several tensors. It compresses each range separately."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `GossipEngine` does differently with exchange = "mean", where all ranks hold one common model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from itertools import chain

@@ -8,8 +8,6 @@ A method asks its oracle for gradients. So its rounds run in a coroutine, which 
 until `give` supplies the gradient.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any

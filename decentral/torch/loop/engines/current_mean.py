@@ -9,8 +9,6 @@ hashes. Each block of 256 entries then takes one of three routes:
   equal on all ranks, because the compression error would move these entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ It copies the parameters to and from one flat vector. Without an optimizer, the 
 it receives the *displacement* in their place: the parameters before the optimizer's steps minus those after them.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ if it were a model, and applies the results to the parameters and the dual varia
 The state is on the model's GPU if CuPy is installed, and otherwise on the CPU.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager

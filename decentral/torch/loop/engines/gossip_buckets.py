@@ -5,8 +5,6 @@ each part into equal shares for the `Siblings` of an agent, and each share into 
 A bucket travels as one message, and no temporary array is larger than a bucket.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager

@@ -5,8 +5,6 @@ exchange only after a rank has announced that it trains it. An announcement is a
 Once all entries of a bucket are announced, which usually takes one exchange, it needs no further messages or memory.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import Any

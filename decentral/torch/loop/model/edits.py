@@ -1,7 +1,5 @@
 """Finds out which parameters the script has changed since the last step, from a few entries of each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

@@ -4,8 +4,6 @@ A forward pass may change weights too, as `Embedding(max_norm=...)` and data-dep
 compared before the first forward pass, and again after each call of `load_state_dict`.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from enum import Enum

@@ -6,8 +6,6 @@ within the optimizer step. That holds under `torch.compile` and TorchScript, for
 parameter whose memory another tensor views.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """This module tracks which parameters of a model are exchanged between ranks, and splits them into ranges for the kernels."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

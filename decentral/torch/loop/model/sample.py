@@ -1,7 +1,5 @@
 """This module selects a few entries of a model, by which two versions of its weights can be compared cheaply."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter

@@ -4,8 +4,6 @@ A rank that waits in a collective call still exchanges with its neighbors for so
 change there. They may also be unfit to send, because the script may have swapped in a moving average for an evaluation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

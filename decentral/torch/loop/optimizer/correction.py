@@ -4,8 +4,6 @@ A parameter has one `Dual` for each optimizer that steps it, because each optimi
 engine updates them, and must keep their sums over the ranks at zero.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any

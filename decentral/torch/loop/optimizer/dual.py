@@ -5,8 +5,6 @@ added to the gradient. Before an exchange, the *gains* are computed, which are t
 depend on the kind of optimizer, which has a `Rule` for them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property

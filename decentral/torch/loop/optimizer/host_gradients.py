@@ -4,8 +4,6 @@ It is computed when it is first needed: by a `GradScaler`, by clipping or by the
 however many backward passes it accumulates.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import defaultdict
 from collections.abc import Iterator

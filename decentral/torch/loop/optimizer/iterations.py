@@ -8,8 +8,6 @@ gradients that were computed before the weights were averaged, which can diverge
 inferred from their steps.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass, field

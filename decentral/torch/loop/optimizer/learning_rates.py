@@ -5,8 +5,6 @@ So each rank tells its neighbors by how much its rates have changed, and a diffe
 step with the smallest rate. The script's own rates are replaced only during a step, so its schedulers work as before.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ prevents λ from raising its own gain. A step counts as at least the rounding er
 may round to zero.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -10,8 +10,6 @@ that is due to gradient noise. Without n, λ accumulates noise, which the orthog
 weak directions of M.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from contextlib import AbstractContextManager, nullcontext

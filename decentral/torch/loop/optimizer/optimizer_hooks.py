@@ -4,8 +4,6 @@ The optimizer that was passed to `join` is hooked at once. Any other optimizer w
 its first step, or by `resume`.
 """
 
-from __future__ import annotations
-
 import gc
 import weakref
 from contextlib import AbstractContextManager, nullcontext

@@ -4,8 +4,6 @@ The optimizer's momentum buffer holds m + λ, the first moment plus the dual var
 equation (3) of `algorithms/primal_dual.py`.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Ends a training in which no rank has a finite gradient for long. Clipping drops such gradients, so it would go on."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import torch

@@ -4,8 +4,6 @@ All entries of the model are numbered, and entry k is added to entry k mod `LENG
 all ranks. To save memory, all chunks use the same signs, and further signs on their sums make them independent.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

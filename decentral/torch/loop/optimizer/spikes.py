@@ -8,8 +8,6 @@ is not passed on. A step later, the neighbors tell whether their gradients were 
 limit for a spike rises, until its rare labels are within it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from statistics import median_low
 

@@ -1,7 +1,5 @@
 """Measures now and then how far an optimizer moves each parameter. What a script does between two steps has no part in that."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

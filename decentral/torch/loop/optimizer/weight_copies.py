@@ -4,8 +4,6 @@ Such an optimizer recomputes the parameters from its copy, which undoes the aver
 So a state tensor that is close to its parameter is exchanged like a parameter.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

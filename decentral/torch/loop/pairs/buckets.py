@@ -5,8 +5,6 @@ follows from the block's *reach*, a decaying maximum of its differences from the
 the arrays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import accumulate, groupby, pairwise

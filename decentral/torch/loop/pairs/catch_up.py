@@ -4,8 +4,6 @@ The sender lists its tensors with their hashes. The receiver requests those that
 each chunk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any

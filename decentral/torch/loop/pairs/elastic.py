@@ -8,8 +8,6 @@ Until a rank is lost, `on_loss="continue"` does not change the results. The exce
 that leaves the team, and first exchanges that are skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, cast

@@ -13,8 +13,6 @@ On a GPU, messages arrive in pageable memory, and CuPy copies each through pinne
 units and gains while the GPU waits.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ that a rank does not send counts as 0. Both ends of an edge use the smaller of t
 of the dual variables.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import msgspec

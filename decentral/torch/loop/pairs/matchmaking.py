@@ -13,8 +13,6 @@ never exchange. So a neighbor that a rank has not met between two calls is *over
 wait is limited by the time between these calls, which includes the steps of the slowest rank.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ each lane runs the decentralized method on its own share of the model. Under FSD
 `siblings`.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ it returns. So a call takes effect on all ranks that are not lost, or on none. A
 the call alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -5,8 +5,6 @@ No such norm exists in the first step, and none arrives while a script skips its
 the current norm.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from decentral.torch.loop.ranks.inquiry import NO, Inquiry, Occasion

@@ -3,8 +3,6 @@
 The script computes the losses, so the tables [problem], [data] and [record] of a configuration are ignored.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Any

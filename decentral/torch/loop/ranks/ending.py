@@ -1,7 +1,5 @@
 """This module ends a job in which a rank hangs, because `mpirun` would wait for that process forever."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A question to all other ranks, where a collective call would hang because only some of them might make it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """This module coordinates all ranks and models of a script: their collective calls, recovery from failures, and exit."""
 
-from __future__ import annotations
-
 import gc
 import math
 import time

@@ -1,7 +1,5 @@
 """This module sends and receives the messages of one exchange between two ranks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager

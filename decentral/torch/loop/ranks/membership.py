@@ -3,8 +3,6 @@
 A training holds a `Membership`: the synchronous one of `core/synchronous.py`, or the elastic one of `pairs/elastic.py`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, ClassVar, Protocol

@@ -7,8 +7,6 @@ With a delay of several exchanges, a message travels for that long, and only the
 Vogels et al. RelaySum for decentralized deep learning on heterogeneous data. NeurIPS 2021.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from copy import deepcopy
 from dataclasses import asdict

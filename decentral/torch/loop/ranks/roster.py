@@ -16,8 +16,6 @@ counter stands for a fact, which is true while the counter is odd:
 Ranks work together only while their views are equal.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ They talk through `torch.distributed`, so that GPUs use NCCL. Their group does n
 the script remains free to create and destroy.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

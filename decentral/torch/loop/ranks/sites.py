@@ -1,7 +1,5 @@
 """The sites of a training, and the steps that they have missed. A site is a rank, under a number that survives restarts."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, field
 from typing import Any
 

@@ -4,8 +4,6 @@ The active ranks form the model's *team*. A rank that has stopped training leave
 as it is after a rank has died, and the remaining ranks get their own MPI communicator.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 

@@ -30,8 +30,6 @@ A file of `Peers.save` holds this state under "peers", and adds "random", "other
 is this rank's shard, and the file has the "layout" (see `agents`) and the "shards" of the others (see `sharding`).
 """
 
-from __future__ import annotations
-
 import operator
 import os
 from copy import deepcopy

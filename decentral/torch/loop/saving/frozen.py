@@ -6,8 +6,6 @@ checkpoints share that file.
 Only a hash shows that a frozen weight has changed, because a write through `.data` leaves no other trace.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path

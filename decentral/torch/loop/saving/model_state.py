@@ -1,7 +1,5 @@
 """This module saves and restores the parts of a model that are not exchanged: buffers, frozen parameters and extra state."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from copy import deepcopy
 from typing import Any

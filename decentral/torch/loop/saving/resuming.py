@@ -4,8 +4,6 @@ If every rank finds a file of its own and none is left over, the training contin
 the mean of the files that can be reached, with new dual variables. Nothing is written.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterable, Iterator

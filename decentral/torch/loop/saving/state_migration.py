@@ -1,7 +1,5 @@
 """This module converts checkpoints of earlier formats to the current format, which `checkpoint` describes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

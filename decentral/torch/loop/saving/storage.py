@@ -5,8 +5,6 @@ No file is ever overwritten, and none is deleted before a newer state is complet
 They are read with PyTorch's restricted loader (`weights_only=True`), so a folder from somewhere else cannot run code.
 """
 
-from __future__ import annotations
-
 import collections
 import io
 import os
