@@ -130,9 +130,7 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
 
     def _check_parameters(self) -> None:
         self._allowed()
-        for name in ("fit_intercept", "standardize"):
-            if not isinstance(getattr(self, name), bool | np.bool_):
-                raise EstimatorError(f"{name} = {getattr(self, name)!r}: give True or False")
+        self._require_booleans("fit_intercept", "standardize")
         if not isinstance(self.tol, Real) or not 0 <= self.tol < math.inf:
             raise EstimatorError(f"tol = {self.tol!r}: give a finite number, at least 0")
         if self.max_iter is not None and (not isinstance(self.max_iter, Integral) or self.max_iter < 1):
@@ -146,6 +144,11 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             raise EstimatorError(
                 f"random_state = {self.random_state!r}: give an integer from 0 to 2**32 - 1, a RandomState, or None"
             )
+
+    def _require_booleans(self, *names: str) -> None:
+        for name in names:
+            if not isinstance(getattr(self, name), bool | np.bool_):
+                raise EstimatorError(f"{name} = {getattr(self, name)!r}: give True or False")
 
     def _allowed(self) -> list[str]:
         given = list(self.allow) if isinstance(self.allow, list | tuple | set) else [self.allow]
@@ -186,8 +189,13 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
         if ranks.size > 1:
             on_each(ranks, check)
 
-    def _solve(self, fit: Fit, share: Share, rows: Rows, problem: str, penalty: float) -> Solution:
-        """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE."""
+    def _solve(
+        self, fit: Fit, share: Share, rows: Rows, problem: str, penalty: float, start: Array | None = None
+    ) -> Solution:
+        """Minimize all ranks' weighted losses plus penalty · ‖coef‖²/2, and set the common attributes. COLLECTIVE.
+
+        `start` is a warm start for Newton's method, with the coefficients and then the intercept of each output.
+        """
         ranks = fit.ranks
         given = rows
         rows = rows.without_zero_weights(keep_labels=not self.fit_intercept and problem != "least-squares")
@@ -215,7 +223,9 @@ class LinearEstimator(BaseEstimator):  # type: ignore[misc]
             outputs = 1
             if problem == "softmax":
                 outputs += max(ranks.all_gather(int(rows.y.max())))
-            solution = solver.by_newton(objective, goal, outputs)
+            if start is not None:
+                start = np.column_stack((start[:, :-1] * deviations, start[:, -1]))[:, : objective.coordinates.features]
+            solution = solver.by_newton(objective, goal, outputs, start)
         else:
             keys["algorithm"] = on_each(ranks, self._algorithm_table)
             keys["graph"] = self._graph_table(len(rows.y), ranks)

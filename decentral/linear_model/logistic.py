@@ -3,7 +3,7 @@
 import math
 from collections.abc import Collection, Mapping
 from numbers import Real
-from typing import Any, Self
+from typing import Any, Final, Literal, Self
 
 import numpy as np
 
@@ -18,6 +18,8 @@ from decentral.linear_model.scikit_learn import ClassifierMixin
 from decentral.state import Array
 
 SOLVERS = ("auto", "lbfgs", "newton-cd", "newton-cd-gram", "newton-cg", "newton-cholesky", "sag", "saga")
+DEPRECATED: Final = "deprecated"
+"""scikit-learn's default of a parameter that it will remove."""
 IMPOSSIBLE = -40.0
 """The score of a class without weight. Its probability is then below the rounding error of the others."""
 
@@ -30,23 +32,29 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
     pass the same rows, they divide them. The other methods, such as `score`, do not communicate.
     In a single process, the rows are divided among the agents of `graph`.
 
+    It takes the parameters of scikit-learn 1.10, and their defaults except for `tol` and `max_iter`, which measure other things here.
+
     Args:
         penalty: Only "l2" is supported.
         alpha: The strength of the penalty. 0 gives no penalty.
         C: The inverse of `alpha`, which scikit-learn 1.10 has deprecated. Give only one of the two.
         l1_ratio: Only 0 and None are supported.
+        dual: Only False is supported.
         fit_intercept: Whether to fit an intercept, which is not penalized.
+        intercept_scaling: It has no effect, because the intercept is not penalized.
         class_weight: A dictionary with a factor on the loss of each class, or "balanced" for factors that give all
             classes the same total weight on the rows of all ranks. They multiply `sample_weight`.
         tol: The gradient norm of the mean loss at which the fit stops. It is measured in preconditioned coordinates,
             so it does not depend on the units of the columns. Newton steps then estimate the relative error of `coef_` and
             of the rows' scores, and go on until it is below the larger of 0.05 % and 5,000 `tol`.
-        max_iter: The largest number of rounds and Newton steps; None stands for the default. Gossip leaves the last 100,
+        max_iter: The largest number of rounds and Newton steps; None stands for 10,000. Gossip leaves the last 100,
             and at most half, to Newton steps. A fit that has not converged gives a `ConvergenceWarning`.
         random_state: The seed of the minibatches and of the compressor, which rank 0 gives. None stands for 0.
         solver: It has no effect. "liblinear" is refused, because its optimum is another.
         n_jobs: It has no effect.
         verbose: It has no effect.
+        warm_start: Whether `algorithm="newton"` starts from the last fit on rank 0, if that has the same classes and number
+            of features, and a smaller gradient than zero has. Other algorithms always start from zero.
         standardize: Whether the penalty applies to columns with mean 0 and variance 1 on the rows of all ranks.
             Use it in place of a `StandardScaler`, which would scale each rank by its own rows.
             Weights do not enter these statistics. `coef_` is in the units of the original columns in either case.
@@ -89,9 +97,11 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         penalty: str = "l2",
         *,
         alpha: float = 1.0,
-        C: float | None = None,
+        C: float | Literal["deprecated"] | None = DEPRECATED,
         l1_ratio: float | None = 0.0,
+        dual: bool | Literal["deprecated"] = DEPRECATED,
         fit_intercept: bool = True,
+        intercept_scaling: float | Literal["deprecated"] = DEPRECATED,
         class_weight: Mapping[Any, float] | str | None = None,
         tol: float = TOLERANCE,
         max_iter: int | None = MAX_ROUNDS,
@@ -99,6 +109,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         solver: str = "auto",
         n_jobs: int | None = None,
         verbose: int = 0,
+        warm_start: bool = False,
         standardize: bool = False,
         fewest_rows: int = FEWEST_ROWS,
         allow: str | Collection[str] = (),
@@ -111,7 +122,9 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self.alpha = alpha
         self.C = C
         self.l1_ratio = l1_ratio
+        self.dual = dual
         self.fit_intercept = fit_intercept
+        self.intercept_scaling = intercept_scaling
         self.class_weight = class_weight
         self.tol = tol
         self.max_iter = max_iter
@@ -119,6 +132,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self.solver = solver
         self.n_jobs = n_jobs
         self.verbose = verbose
+        self.warm_start = warm_start
         self.standardize = standardize
         self.fewest_rows = fewest_rows
         self.allow = allow
@@ -140,6 +154,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             ValueError: If the parameters or the data of any rank cannot be used, or the ranks differ in their
                 parameters or columns. All ranks raise the same error.
         """
+        last_classes, last_model = self._last_fit()
         with self._fitting() as fit:
             ranks = fit.ranks
             share, given = self._arguments(X, y, sample_weight, ranks)
@@ -149,7 +164,11 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             if len(classes) > 2:
                 sizes.require_room(rows.X.shape, len(classes), ranks)
             is_fitted = (totals > 0) | (not self.fit_intercept)
-            coef, intercept = self._fit_classes(fit, share, rows, is_fitted)
+            start = None
+            if self.warm_start:
+                suits = last_classes == classes.tolist() and last_model.shape[1] == rows.X.shape[1] + 1
+                start = ranks.share(lambda: last_model[is_fitted] if suits else None)
+            coef, intercept = self._fit_classes(fit, share, rows, is_fitted, start)
             self.classes_ = classes
             if len(classes) == 2:
                 self.coef_ = np.diff(coef, axis=0)
@@ -159,10 +178,22 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
                 self.intercept_ = intercept - intercept.mean()
         return self
 
-    def _fit_classes(self, fit: Fit, share: Share, rows: Rows, is_fitted: Array) -> tuple[Array, Array]:
+    def _last_fit(self) -> tuple[list[Any], Array]:
+        """Return the classes of the fitted model, if any, and for each a row with its coefficients and its intercept."""
+        if not self.__sklearn_is_fitted__():
+            return [], np.zeros((0, 0))
+        model = np.column_stack((self.coef_, self.intercept_))
+        if len(self.classes_) == 2:
+            model = np.vstack((np.zeros_like(model), model))
+        return self.classes_.tolist(), model
+
+    def _fit_classes(
+        self, fit: Fit, share: Share, rows: Rows, is_fitted: Array, start: Array | None
+    ) -> tuple[Array, Array]:
         """Return the coefficients and the intercept of each class. COLLECTIVE.
 
         The intercept of a class without weight has no finite optimum, so the run sees only the other classes.
+        `start` has a row for each of these.
         """
         coef = np.zeros((len(is_fitted), rows.X.shape[1]))
         intercept = np.where(is_fitted, 0.0, IMPOSSIBLE)
@@ -172,15 +203,17 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             return coef, intercept
         renumbered = np.maximum(np.cumsum(is_fitted) - 1, 0)
         rows = Rows(rows.X, renumbered[rows.y], rows.weights)
-        penalty = float(self.alpha) if self.C is None else 1 / float(self.C)
+        penalty = float(self.alpha) if self.C is None or _is_default(self.C) else 1 / float(self.C)
+        if start is not None:
+            start = start - start.mean(axis=0) if count > 2 else np.diff(start, axis=0)
         if count > 2:
-            solution = self._solve(fit, share, rows, "softmax", penalty)
+            solution = self._solve(fit, share, rows, "softmax", penalty, start)
             coef[is_fitted] = solution.coef - solution.coef.mean(axis=0)
             intercept[is_fitted] = solution.intercept - np.mean(solution.intercept)
             return coef, intercept
         if len(is_fitted) > 2:  # The multinomial model penalizes the two halves of the log-odds.
             penalty /= 2
-        solution = self._solve(fit, share, rows, "logistic", penalty)
+        solution = self._solve(fit, share, rows, "logistic", penalty, start)
         halves = np.array([-0.5, 0.5])
         coef[is_fitted] = halves[:, None] * solution.coef
         intercept[is_fitted] = halves * solution.intercept
@@ -190,11 +223,24 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         super()._check_parameters()
         if not isinstance(self.alpha, Real) or not 0 <= self.alpha < math.inf:
             raise EstimatorError(f"alpha = {self.alpha!r}: give a finite number, at least 0")
-        if self.C is not None:
+        if self.C is not None and not _is_default(self.C):
             if not isinstance(self.C, Real) or not self.C > 0:
                 raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
             if self.alpha != 1:
-                raise EstimatorError(f"alpha = {self.alpha!r} and C = {self.C!r} both set the penalty: give C=None")
+                raise EstimatorError(
+                    f"alpha = {self.alpha!r} and C = {self.C!r} both set the penalty: "
+                    'give only alpha, with C="deprecated"'
+                )
+        self._require_booleans("warm_start")
+        if not _is_default(self.dual):
+            self._require_booleans("dual")
+            if self.dual:
+                raise EstimatorError(
+                    "dual = True is not supported, because the fit solves the primal problem: leave it out"
+                )
+        scaling = self.intercept_scaling
+        if not _is_default(scaling) and not (isinstance(scaling, Real) and scaling > 0):
+            raise EstimatorError(f"intercept_scaling = {scaling!r}: give a positive number, or leave it out")
         if self.penalty != "l2":
             raise EstimatorError(f'penalty = {self.penalty!r} is not supported: give "l2", and for no penalty alpha=0')
         if self.l1_ratio not in (0, None):
@@ -234,3 +280,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         if len(self.classes_) == 2:
             return np.column_stack((np.zeros(len(scores)), scores))
         return scores
+
+
+def _is_default(value: object) -> bool:
+    return isinstance(value, str) and value == DEPRECATED

@@ -10,7 +10,7 @@ import numpy as np
 from decentral.data.sites import FEWEST_ROWS
 from decentral.errors import EstimatorError, unknown
 from decentral.linear_model import pooling, samples
-from decentral.linear_model.base import COMPRESSOR, MAX_ROUNDS, TOLERANCE, LinearEstimator
+from decentral.linear_model.base import COMPRESSOR, TOLERANCE, LinearEstimator
 from decentral.linear_model.rows import Rows
 from decentral.linear_model.scikit_learn import RegressorMixin
 from decentral.state import Array
@@ -29,6 +29,7 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         alpha: The strength of the penalty. 0 gives ordinary least squares.
         copy_X: It has no effect. X is never changed.
         solver: It has no effect.
+        positive: Only False is supported.
 
     Examples:
         >>> import numpy as np
@@ -46,9 +47,10 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         fit_intercept: bool = True,
         copy_X: bool = True,
         tol: float = TOLERANCE,
-        max_iter: int | None = MAX_ROUNDS,
+        max_iter: int | None = None,
         random_state: Any = None,
         solver: str = "auto",
+        positive: bool = False,
         standardize: bool = False,
         fewest_rows: int = FEWEST_ROWS,
         allow: str | Collection[str] = (),
@@ -64,6 +66,7 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         self.max_iter = max_iter
         self.random_state = random_state
         self.solver = solver
+        self.positive = positive
         self.standardize = standardize
         self.fewest_rows = fewest_rows
         self.allow = allow
@@ -98,6 +101,11 @@ class Ridge(RegressorMixin, LinearEstimator):  # type: ignore[misc]
         super()._check_parameters()
         if not isinstance(self.alpha, Real) or not 0 <= self.alpha < math.inf:
             raise EstimatorError(f"alpha = {self.alpha!r}: give a finite number, at least 0")
+        self._require_booleans("positive")
+        if self.positive:
+            raise EstimatorError(
+                "positive = True is not supported: leave it out, or use a configured run with problem.box = [0, inf]"
+            )
         if self.solver not in SOLVERS:
             raise EstimatorError(unknown("solver", self.solver, SOLVERS))
 

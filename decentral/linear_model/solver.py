@@ -39,9 +39,21 @@ def goal_of(tol: float, most_rounds: int) -> Goal:
     return Goal(tol, max(ACCURACY, ACCURACY_BY_TOLERANCE * tol), most_rounds)
 
 
-def by_newton(objective: Objective, goal: Goal, outputs: int) -> Solution:
-    """Take Newton-CG steps, which count as rounds. COLLECTIVE."""
-    return _finished(objective, goal, np.zeros((outputs, objective.coordinates.features)), rounds=0)
+def by_newton(objective: Objective, goal: Goal, outputs: int, warm_start: Array | None) -> Solution:
+    """Take Newton-CG steps, which count as rounds. COLLECTIVE.
+
+    They begin at zero unless `warm_start` has a smaller gradient: a model of other data may saturate the loss.
+    """
+    start = np.zeros((outputs, objective.coordinates.features))
+    if warm_start is not None and _gradient_norm(objective, warm_start) < _gradient_norm(objective, start):
+        start = warm_start
+    return _finished(objective, goal, start, rounds=0)
+
+
+def _gradient_norm(objective: Objective, model: Array) -> float:
+    """COLLECTIVE."""
+    gradient = objective.sums.gradient(model) + objective.penalty * model
+    return float(np.linalg.norm(objective.new_gradient(gradient)))
 
 
 def by_gossip(objective: Objective, goal: Goal, rows: Rows, keys: dict[str, Any], is_wide: bool) -> Solution:

@@ -77,6 +77,15 @@ def test_ranks_go_on_together_until_the_coefficients_are_accurate(world):
     assert np.linalg.norm(model.coef_ - right) < 1e-3 * np.linalg.norm(right)
 
 
+def test_a_warm_start_takes_the_last_fit_of_rank_0(world):
+    own, y = FRAME[world.rank :: world.size], LABELS[world.rank :: world.size]
+    model = LogisticRegression(algorithm="newton", warm_start=True).fit(own, y)
+    if world.rank == 1:
+        model = clone(model)
+    assert model.fit(own, y).n_iter_[0] == 0
+    assert len(set(world.allgather(model.coef_.tobytes()))) == 1
+
+
 def test_ranks_agree_on_names_and_spellings_as_sites_do(world):
     own, y = FRAME[world.rank :: world.size], LABELS[world.rank :: world.size]
     right = LogisticRegression(algorithm="newton").fit(own, y)
