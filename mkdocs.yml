@@ -101,12 +101,9 @@ nav:
           - Extension points: api/extending.md
           - Exceptions: api/errors.md
       - file-formats.md
+      - run-folder.md
       - glossary.md
   - Extending:
       - extending/algorithm.md
       - extending/compressor.md
       - extending/problem.md
-  - Internals:
-      - internals/architecture.md
-      - internals/transport.md
-      - internals/run-folder.md

@@ -1,6 +1,6 @@
 """Load one file per agent, as in data.path = "clients/{agent}.csv", with an encoding that is common to all sites.
 
-Each rank reads only the files of its agents and shares only summaries. docs/data.md#data-partitioned-by-site lists what is shared: keep it
+Each rank reads only the files of its agents and shares only summaries. ARCHITECTURE.md#what-a-site-sends lists what is shared: keep it
 in step with this module.
 """
 

@@ -1,6 +1,6 @@
 """Warn of features whose scales slow down the training of a linear or softmax model.
 
-The verdict follows from sums over each column. docs/data.md#what-leaves-a-rank lists them.
+The verdict follows from sums over each column. ARCHITECTURE.md#what-a-site-sends lists them.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Find the coordinates of ``problem.precondition`` from the rows of all agents.
 
-docs/data.md#what-leaves-a-rank lists what this sends. The result has the same bits on any number of ranks.
+ARCHITECTURE.md#what-a-site-sends lists what this sends. The result has the same bits on any number of ranks.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,4 +1,4 @@
-"""The run folder, as a source of stored work and as the sink of each attempt. docs/internals/run-folder.md has its files."""
+"""The run folder, as a source of stored work and as the sink of each attempt. docs/run-folder.md has its files."""
 
 from contextlib import suppress
 from pathlib import Path

@@ -13,7 +13,7 @@ from decentral.storage.typed_json import JsonObject, optional
 
 
 class Cause(StrEnum):
-    """Why a run or an attempt has a poor result. docs/internals/run-folder.md#causes explains the values to users."""
+    """Why a run or an attempt has a poor result. docs/run-folder.md#causes explains the values to users."""
 
     DIVERGENCE = "divergence"
     """The error grows, or is not finite."""

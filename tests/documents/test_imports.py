@@ -36,7 +36,7 @@ LAYERS = {
     "runs": "autotune self_check preparation runner",
     "applications": "report testing study linear_model torch integrations cli __main__",
 }
-"""The parts of `decentral`, from the bottom up. docs/internals/architecture.md has the picture."""
+"""The parts of `decentral`, from the bottom up. ARCHITECTURE.md has the picture."""
 
 
 def imported(node: ast.AST) -> Iterator[str]:
@@ -86,7 +86,7 @@ def test_each_layer_imports_only_downward() -> None:
 
 
 def test_the_picture_shows_the_layers() -> None:
-    picture = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8").split("```")[1]
+    picture = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8").split("```")[1]
     for (layer, parts), box in zip(reversed(LAYERS.items()), re.split(r"├─+┤", picture), strict=True):
         assert {layer, *parts.split()} - {"_version", "__main__"} <= set(re.findall(r"\w+", box))
 

@@ -70,10 +70,10 @@ def test_links_of_the_readme_lead_somewhere() -> None:
 
 
 def test_pages_named_in_the_source_exist() -> None:
-    """Messages, docstrings and scripts name pages as docs/NAME.md or docs/NAME.md#anchor."""
+    """Messages, docstrings and scripts name pages as docs/NAME.md or ARCHITECTURE.md, with or without an #anchor."""
     files = [path for folder in ("decentral", "topologies", "launch") for path in (ROOT / folder).rglob("*")]
     text = "\n".join(read(path) for path in files if path.suffix in (".py", ".sh", ".toml"))
-    named = re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", text)
+    named = re.findall(r"\b(docs/[\w/-]+\.md|ARCHITECTURE\.md)(?:#([\w-]+))?", text)
     assert named
     for page, anchor in named:
         assert (ROOT / page).is_file(), f"The source names {page}, which does not exist."

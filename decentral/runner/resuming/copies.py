@@ -1,7 +1,7 @@
 """The copies of a run folder on the disks that rank 0 does not see. On a shared disk, nothing here does anything.
 
 A copy follows rank 0's folder at the start, at each checkpoint and at the end. So each host can export the model, and be
-the first host of a resume. docs/internals/run-folder.md explains the order of the steps.
+the first host of a resume. ARCHITECTURE.md#private-disks explains the order of the steps.
 """
 
 import io
