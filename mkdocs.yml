@@ -102,6 +102,7 @@ nav:
           - Exceptions: api/errors.md
       - file-formats.md
       - run-folder.md
+      - network-model.md
       - glossary.md
   - Extending:
       - extending/algorithm.md
