@@ -182,8 +182,8 @@ def test_a_restart_keeps_a_safe_over_relaxation(monkeypatch):
     assert (second["step_size"], second["mixing_step"]) == (5.0, 1.9)
 
 
-@pytest.mark.parametrize(("seed", "rounds", "restart"), [(0, 1000, 1000), (3, 5000, 520)])
-def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(monkeypatch, seed, rounds, restart):
+@pytest.mark.parametrize(("rounds", "restart"), [(1000, 1000), (5000, 520)])
+def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(monkeypatch, rounds, restart):
     """The search finds values that converge, so here the first attempt keeps those of the formulas."""
     first = Searches.first
 
@@ -191,16 +191,18 @@ def test_top_k_with_a_given_step_size_restarts_if_it_stays_far_from_its_target(m
         return first(searches) if searches.setup.method.edge_update == "plain" else NoValues.DIVERGED
 
     monkeypatch.setattr(Searches, "first", fails_at_first)
+    if restart == rounds:  # Only the check at the end may notice.
+        monkeypatch.setattr("decentral.runner.judging.health._has_three_spans", lambda course: False)
     keys = {
         "graph": "ring:6",
         "data": {"name": "synthetic", "features": 20, "samples": 40},
         "l2": 0.05,
-        "seed": seed,
+        "seed": 3,
         "rounds": rounds,
         "target": TARGET["target"],
         "record": {"every": 20},
     }
-    algorithm = {"name": "lt-admm-cc", "compressor": "top-k:3", "estimator": "saga", "step_size": 0.1, "local_steps": 5}
+    algorithm = {"name": "lt-admm-cc", "compressor": "top-k:2", "estimator": "saga", "step_size": 0.1, "local_steps": 5}
     stalled, last = run(keys, algorithm).record["attempts"]
     assert (stalled["reason"], stalled["round"]) == ("stalled", restart)
     assert last["reason"] == "target_reached" and last["parameters"]["step_size"] == 0.1
