@@ -11,6 +11,7 @@ import json
 import re
 import textwrap
 import tomllib
+from annotationlib import Format
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, partial
@@ -85,9 +86,12 @@ def fields(kind: Any) -> list[Key]:
 
 def parameters(function: Callable[..., Any], skip: Iterable[str] = ()) -> list[Key]:
     """Return the parameters of a function as keys."""
-    names = inspect.unwrap(function).__globals__
-    kept = [one for one in inspect.signature(function).parameters.values() if one.name not in skip]
-    return [Key(one.name, eval(one.annotation, names), one.default) for one in kept]
+    kept = [
+        one
+        for one in inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
+        if one.name not in skip
+    ]
+    return [Key(one.name, one.annotation, one.default) for one in kept]
 
 
 def type_names(hint: Any) -> list[str]:

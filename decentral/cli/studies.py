@@ -39,7 +39,7 @@ def run_study(
     network: str | None = None,
     t_g: float | None = None,
     resume: bool = False,
-) -> DataFrame:
+) -> "DataFrame":
     """Run the unfinished runs of a study, as `decentral study` does, and return their results.
 
     Args:

@@ -74,7 +74,7 @@ MAX_CURVATURE = 1e100
 def setup(
     experiment: Experiment | str | Path | dict[str, Any],
     *,
-    ranks: Ranks | Comm | None = None,
+    ranks: "Ranks | Comm | None" = None,
     say: logs.Say | None = None,
     checkpoint: Checkpoint | None = None,
     optimum: bool = True,

@@ -71,7 +71,7 @@ def run(
     force: bool = False,
     resume: bool = False,
     watch: Watch | None = None,
-    ranks: Ranks | Comm | None = None,
+    ranks: "Ranks | Comm | None" = None,
     try_remedies: bool = True,
     accept_changes: bool = False,
 ) -> Outcome:

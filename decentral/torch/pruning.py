@@ -262,12 +262,12 @@ def check(method: str, sparsity: float | str) -> None:
 
 
 def prune(
-    model: torch.nn.Module,
+    model: "torch.nn.Module",
     loader: Iterable[Any],
     method: str = "wanda",
     sparsity: float | str = 0.5,
     skip: Sequence[str] = (),
-) -> dict[str, torch.Tensor]:
+) -> "dict[str, torch.Tensor]":
     """Prune the model's `torch.nn.Linear` layers in place, by setting weights to zero. This call is COLLECTIVE.
 
     Under mpirun, all ranks must have the same model, and each uses its own data. Weights inside

@@ -7,8 +7,6 @@ same for all methods, in units of the problem's smoothness and of the graph.
 From seed 60 on, the four main methods run with SAGA, an l2 down to 1e-5, and up to thousands of samples per agent.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import statistics

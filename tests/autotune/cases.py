@@ -1,7 +1,5 @@
 """Fixed cases for the step-size search, and the rounds that a run needs in them."""
 
-from __future__ import annotations
-
 import math
 import tempfile
 from typing import Any

@@ -1,7 +1,5 @@
 """compressor = "auto": its measurements, its choice, and that the choice survives a resume and does not affect the run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace

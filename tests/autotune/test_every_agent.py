@@ -1,7 +1,5 @@
 """The search and the restarts with a target that every agent's own model must reach."""
 
-from __future__ import annotations
-
 import pytest
 
 import decentral

@@ -1,7 +1,5 @@
 """Step sizes on "auto": their quality over fixed cases, and the properties of the search."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections import Counter

@@ -38,7 +38,7 @@ INSIDE = 6  # entries of a legend that has room inside the axes
 def draw(
     figure: str,
     runs: Source | Iterable[Source],
-    ax: Axes | Sequence[Axes],
+    ax: "Axes | Sequence[Axes]",
     *,
     to: Mapping[str, float] | None = None,
     cost: str = "",

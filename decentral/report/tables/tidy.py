@@ -195,7 +195,7 @@ def results(
     metrics: Sequence[str] = (),
     network: str | None = None,
     t_g: float | None = None,
-) -> DataFrame:
+) -> "DataFrame":
     """Return a pandas.DataFrame with one row per run: the varied keys, the status, and its costs or metrics.
 
     Args:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from decentral.runner.driver import Outcome
 
 
-def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False) -> Array:
+def predict(run: "Outcome | str | Path", rows: Any, *, probabilities: bool = False) -> Array:
     """Predict the class or the target of each row, with the average of the agents' final models.
 
     Args:
