@@ -175,7 +175,8 @@ def test_a_stopped_run_has_the_rows_of_the_release_and_meets_its_target_between_
     outcome = decentral.run(f"{name}.toml", resume=True, watch=watch)
     assert watch.first == 4 and outcome.status == "target"
     found = read_trace(outcome.folder)
-    assert_close(name, {key: found[key][:-1] for key in found}, {key: released[key][:-1] for key in released})
+    is_released = np.isin(found["round"], released["round"][:-1])  # It lacked the early rows.
+    assert_close(name, {key: found[key][is_released] for key in found}, {key: released[key][:-1] for key in released})
     assert released["round"][-2] < outcome.rounds <= released["round"][-1]
 
 

@@ -139,7 +139,7 @@ def test_the_methods_use_the_kernel(name, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(SAGA, "estimate", None)
         *_, (_, compiled) = decentral.rounds(setup, 3)
-    monkeypatch.setattr("decentral.estimators.oracle.has_kernel", lambda *_: False)
+    monkeypatch.setattr("decentral.estimators.compiled_steps.has_kernel", lambda *_: False)
     *_, (_, looped) = decentral.rounds(setup, 3)
     np.testing.assert_allclose(compiled.x, looped.x, rtol=0, atol=1e-14)
 
