@@ -298,7 +298,7 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
         >>> decentral.check_algorithm("lead", compressor={"name": "quantize"})  # or "my_method.py:Mine"
     """
     method = method_from(algorithm, parameters)
-    if not dataclasses.is_dataclass(method):
+    if not dataclasses.is_dataclass(type(method)):
         advice = "the class is not a dataclass: add @dataclass and declare its configuration keys as fields"
         raise ContractError(str(method.name), [advice])
     case = Case(method)

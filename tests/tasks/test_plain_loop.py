@@ -95,8 +95,9 @@ def test_each_agent_has_its_own_buffers():
         assert weights["2.seen"] == 8 * batch
         assert weights["0.running_mean"][0] == pytest.approx(3 * agent)
     pooled = load_file(decentral.export(outcome))
-    assert pooled["0.running_mean"][0] == pytest.approx(4.5)
-    assert pooled["0.running_var"][0] == pytest.approx(np.var([0, 3, 6, 9]))
+    samples = np.repeat([0, 3, 6, 9], [2, 3, 4, 5])  # The sites count by their samples, as in the run's metrics.
+    assert pooled["0.running_mean"][0] == pytest.approx(samples.mean())
+    assert pooled["0.running_var"][0] == pytest.approx(samples.var())
 
 
 def test_exported_weights_give_the_reported_metrics():

@@ -74,7 +74,8 @@ class FavorsAgentZero(ChocoSGD):
         return super().round(s, k, hood, oracle)
 
 
-def test_each_property_catches_its_fault():
+def test_each_property_catches_its_fault(no_search):
+    """A search would find a dual step with which even the first method trains the network."""
     assert violated(ZeroEdges, {}) == {"rest", "shift", "network"}
     assert violated("choco-sgd", WITHOUT_NETWORK, zero_references=True) == {"rest", "shift"}
     assert violated(FavorsAgentZero, WITHOUT_NETWORK) == {"renumbering"}

@@ -168,5 +168,6 @@ def _draw(panel: Axes, fit: Fit, scaling: Scaling, look: Mapping[str, Any], mark
         cost_plots.draw_point(panel, slopes.value_of(row, scaling.against), row, {**look, **marker}, scaling.cost)
     if fit.slope is not None:
         ends = np.array([min(fit.points)[0], max(fit.points)[0]])
-        panel.plot(ends, fit.factor * ends**fit.slope, **{**look, "marker": "", "label": None})
+        line: dict[str, Any] = {**look, "marker": "", "label": None}
+        panel.plot(ends, fit.factor * ends**fit.slope, **line)
     return panel.plot([], [], **{**look, "label": _label(fit), "marker": "" if markers else look["marker"]})[0]
