@@ -4,7 +4,6 @@ import os
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -151,7 +150,8 @@ def test_a_state_is_restored_in_place_unless_its_arrays_overlap(order, tmp_path,
     arrays = {"x": x, "previous": -x}
     Checkpoint(1, 0.0, 0, 0.0, 0, {}, dict.fromkeys(arrays, "agents"), arrays, SIZES, SIZES).save(tmp_path / "a.npz")
     initial = np.ones((6, 4))
-    twins = SimpleNamespace(init=lambda *_: Twins(initial, initial[:]))
+    twins = algorithms.build({"name": "d-psgd", "step_size": 0.1})
+    monkeypatch.setattr(type(twins), "init", lambda *_: Twins(initial, initial[:]))
     _, state = next(rounds(setup(twins, CASE.alone()), 1, Checkpoint.load(tmp_path / "a.npz")))
     assert state.x is initial
     np.testing.assert_array_equal([state.x, state.previous], [x, -x])

@@ -16,6 +16,7 @@ do so before you add one. Left out for what that version does:
 """
 
 from collections import Counter
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import numpy as np
@@ -272,6 +273,12 @@ def asarray(a):
     return ndarray(a.copy("A"))  # Fortran order is kept
 
 
+class Context(SimpleNamespace, nullcontext):
+    """A device, stream or allocator whose block changes nothing. torch_cuda.py has those that are checked."""
+
+    enter_result = None
+
+
 class Cupy:
     """The module, with the kernels of an `Emulator` on `devices` devices."""
 
@@ -282,6 +289,7 @@ class Cupy:
     ascontiguousarray = staticmethod(lambda a: ndarray(np.ascontiguousarray(a.host)))
     empty_like = staticmethod(np.empty_like)
     asarray = staticmethod(asarray)
+    get_default_memory_pool = staticmethod(lambda: SimpleNamespace(malloc=None))
     asnumpy = staticmethod(lambda a: a.get())
     from_dlpack = staticmethod(lambda tensor: ndarray(np.from_dlpack(tensor)))
 
@@ -289,7 +297,9 @@ class Cupy:
         self.emulator, self.used = emulator, 0
         reading.clear()
         self.cuda = SimpleNamespace(
-            Device=lambda number=None: SimpleNamespace(id=self.used, use=lambda: setattr(self, "used", number)),
+            Device=lambda number=None: Context(id=self.used, use=lambda: setattr(self, "used", number)),
+            Stream=lambda non_blocking, priority: Context(),
+            using_allocator=lambda allocate: Context(),
             alloc_pinned_memory=Pinned,
             get_current_stream=lambda: SimpleNamespace(synchronize=synchronize),
             runtime=SimpleNamespace(
