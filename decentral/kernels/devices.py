@@ -163,6 +163,7 @@ class Device:
         round: The round of the last message.
         refused_of: The number of rows of the array for which `fetch` last raised NonFiniteError.
         holds_errors: If set, `fetch` raises nothing, and leaves the errors for `clear_errors`.
+        has_side_stream: Whether a `SideStream` also launches kernels.
         functions: The `self_check.gpu_kernels.Checked` that has provided the operations, and records their checks.
     """
 
@@ -170,6 +171,7 @@ class Device:
         self.number, self.name = number, name
         self.round = self.refused_of = 0
         self.holds_errors = False
+        self.has_side_stream = False
         self.functions: Any = None
         # Error flags, one int32 per row, keyed by the number of rows of the checked array.
         self._refused: dict[int, Any] = {}  # Rows that must not be sent.
@@ -258,10 +260,10 @@ class Device:
         """
 
         def encode(*arguments: Any) -> None:
-            function(*arguments, _flags(self._refused, _first_array(arguments)))
+            function(*arguments, self._flags(self._refused, _first_array(arguments)))
 
         def decode(*arguments: Any) -> bool:
-            function(*arguments, _flags(self._damaged, _first_array(arguments)))
+            function(*arguments, self._flags(self._damaged, _first_array(arguments)))
             return True
 
         methods = {None: function, Flags.SENT: encode, Flags.RECEIVED: decode}
@@ -301,9 +303,18 @@ class Device:
         payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([part for _, part in blocks])
         return bool(self.quantize_mix(payload, u, ptr, head, weights, out, *grid))
 
+    def _flags(self, by_rows: dict[int, Any], v: Array) -> Any:
+        """Return the error flags for arrays with as many rows as v, creating them at first use."""
+        if len(v) not in by_rows:
+            flags = gpu.cupy().zeros(len(v), np.int32)
+            if self.has_side_stream:  # Both streams use them, so they must be zero at once.
+                self.wait()
+            by_rows[len(v)] = flags
+        return by_rows[len(v)]
+
     def all_finite(self, v: Array, to_send: bool = False) -> bool:
         """Flag the rows of v that hold NaN or infinity for the next `fetch`, and return True."""
-        flags = _flags(self._refused if to_send else self._damaged, v)
+        flags = self._flags(self._refused if to_send else self._damaged, v)
         if v.shape[1] <= LONG_ROW:
             flags |= ~np.isfinite(v).all(axis=1)
             return True
@@ -315,15 +326,6 @@ class Device:
 def _first_array(arguments: tuple[Any, ...]) -> Array:
     first: Array = next(a for a in arguments if getattr(a, "ndim", 0))
     return first
-
-
-def _flags(by_rows: dict[int, Any], v: Array) -> Any:
-    """Return the error flags for arrays with as many rows as v, creating them at first use."""
-    if len(v) not in by_rows:
-        flags = gpu.cupy().zeros(len(v), np.int32)
-        gpu.cupy().cuda.get_current_stream().synchronize()  # A `SideStream` shares them, so they must be zero at once.
-        by_rows[len(v)] = flags
-    return by_rows[len(v)]
 
 
 def _to_pinned(a: Any) -> Array:

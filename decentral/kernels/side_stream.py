@@ -13,6 +13,7 @@ class SideStream:
     def __init__(self, device: Device):
         self._device = device
         self._stream = device.namespace.cuda.Stream(non_blocking=True, priority=-1)
+        device.has_side_stream = True
 
     def apply(self, function: Callable[[Array], Array], rows: Array) -> Array:
         """Copy host rows to the device, and return the result of `function` on the host. Only this stream is waited for.

@@ -187,12 +187,12 @@ def test_p100_takes_the_same_rounds(cuda, name):
         ({"name": "sgd", "batch": 3}, 1, True),
         ({"name": "saga", "batch": 3}, 1, False),
         ({"name": "saga", "batch": 3, "reset": True}, 0.8, True),
-        ({"name": "svrg", "batch": 3, "every": 4}, 1.1, False),
+        ({"name": "svrg", "batch": 3, "every": 4}, 1, False),
         ({"name": "l-svrg", "batch": 3, "probability": 0.5}, None, True),
     ],
 )  # fmt: skip
 def test_gradients(cuda, est, given, even, kind):
-    """To 1e-12; indices of batches go to the device, one array a gradient, and masks with snapshots; nothing comes back."""
+    """To 1e-12; the loop gives the device one array of indices for each gradient, and nothing comes back."""
     X, y, ptr = logistic_data(samples=12)
     if not even:
         kept = np.arange(12) < 3 + np.arange(10)[:, None]
@@ -208,7 +208,10 @@ def test_gradients(cuda, est, given, even, kind):
     advance(other, 8)
     reads = int(kind is TorchModule and "svrg" in est["name"])  # Round 0 asks whether it has its snapshot already.
     assert strict.counts["fetched"] == reads and strict.counts["waited"] <= reads
-    assert given is None or strict.counts["given"] == round(8 * 5 * given)
+    if given and other.oracle.compiled_steps:  # Its kernel gets the agents, their rows and their step sizes once.
+        assert strict.counts["given"] == 3
+    else:
+        assert given is None or strict.counts["given"] == round(8 * 5 * given)
     for key, a in arrays(one).items():
         np.testing.assert_allclose(arrays(other)[key], a, rtol=1e-12, atol=1e-12, err_msg=key)
     np.testing.assert_array_equal(one.oracle.evaluations, other.oracle.evaluations)
@@ -604,4 +607,6 @@ def test_an_event_with_a_long_message_in_flight(emulator, stand_in, tmp_path, mo
 @pytest.mark.parametrize("method", in_flight.STREAMING)
 def test_a_resume_with_a_mean_or_a_part_in_flight(emulator, stand_in, tmp_path, monkeypatch, method):
     stand_in(emulator)
+    if in_flight.STREAMING[method].get("exchange") == "mean":  # The stand-in serves one thread.
+        monkeypatch.setattr("decentral.transport.progress.Progress.is_running", False)
     in_flight.interrupt(tmp_path, monkeypatch, in_flight.STREAMING[method], device="cuda")
