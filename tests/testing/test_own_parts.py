@@ -115,10 +115,7 @@ def test_a_state_that_cannot_be_saved_is_refused_before_the_run(tmp_path: Path) 
             "Short has no init and no begin and no estimate and no cost",
         ),
         ({"algorithm": {"name": "lead", "estimator": f"{FILE}:LinearModel"}}, "LinearModel has no init and no begin"),
-        (
-            {"algorithm": f"{FILE}:Short"},
-            "Short has no .*check and no init and no round: see decentral.algorithms.base",
-        ),
+        ({"algorithm": f"{FILE}:Short"}, "Short does not derive from decentral.algorithms.Algorithm"),
     ],
 )
 def test_mistakes_raise_a_config_error(tmp_path: Path, table: dict[str, Any], message: str) -> None:
