@@ -177,7 +177,7 @@ class MixingMatrix:
         return f"halves in {rounds:.3g} rounds ({self.slowest})" if rounds > 1 else "halves within a round"
 
 
-def mixing(graph: Graph, name: str = "metropolis", /, **params: Any) -> MixingMatrix:
+def mixing(graph: "Graph", name: str = "metropolis", /, **params: Any) -> MixingMatrix:
     """Return the mixing matrix of a graph. For a time-varying graph, it covers all rounds.
 
     Args:

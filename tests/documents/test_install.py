@@ -76,7 +76,7 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
     )
     shown = decentral("demo", "-n", "2", "--data", "synthetic", "--methods", "lt-admm-cc,lead", "--out", "demo")
     assert "The report is demo/report.html" in shown
-    above_heading, below_heading, settings = re.split("─+", shown)
+    above_heading, below_heading, settings = re.split("─+", shown, maxsplit=2)
     assert shown.startswith("8 agents on the graph ring:8") and "The plot is demo/overview.png" in above_heading
     assert (work / "demo" / "overview.png").is_file() and "LT-ADMM-CC form E*" in below_heading
     page = (work / "demo" / "report.html").read_text(encoding="utf-8")

@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+from annotationlib import Format
 from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -123,7 +124,7 @@ class Maker:
 
     def arguments(self, function: Any, without: int, most: float = 0.5) -> dict[str, Any]:
         """Some parameters of a function."""
-        found = list(inspect.signature(function).parameters.values())[without:]
+        found = list(inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values())[without:]
         kinds = {
             p.name: int if p.default is None else type(p.default) for p in found if p.name not in ("seed", "matrix")
         }
