@@ -260,7 +260,9 @@ class Watchdog(threading.Thread):
         beside = _ranks_on_this_host()
         if stopped := [rank for rank, halted in beside.items() if halted]:
             if min(beside.keys() - stopped) != launched_rank():
-                time.sleep(TURN)  # The lowest waiting rank reports first.
+                time.sleep(START)  # The lowest running rank reports first, and it may have started later.
+            if not _ranks_on_this_host().get(stopped[0]):  # It runs again, or the launcher is ending the job.
+                return
             self.end(
                 f"decentral: rank {stopped[0]} on {here} is stopped: the others have waited {spent:.0f} s {where}. {self.limit_text()}"
             )

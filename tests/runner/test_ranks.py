@@ -190,6 +190,14 @@ def test_a_rank_that_is_stopped_is_named(when: str, rank: int, sentence: str) ->
     assert re.fullmatch(sentence, line)
 
 
+def test_one_rank_names_a_stopped_one_also_if_the_lowest_starts_late() -> None:
+    """Rank 0 is as late as the turn that ranks give each other once MPI has started."""
+    late = "import os, time; time.sleep(3 * (os.environ['OMPI_COMM_WORLD_RANK'] == '0'))\n"
+    status, _, err = mpirun(3, "-c", late + STOPS, "start", "1")
+    assert status == 1
+    assert len([line for line in ours(err) if "is stopped" in line]) == 1, err
+
+
 BUSY = """if True:
     import hashlib, signal, sys
     signal.signal(signal.SIGINT, signal.default_int_handler)  # what a script starts with & is deaf to it
