@@ -108,15 +108,17 @@ class RankCosts:
         fixed = sum(sparse.nbytes(getattr(problem, name)) for name in problem.arrays) * agents / problem.n
         if (module := getattr(problem, "module", None)) is not None:
             fixed += sum(tensor.nbytes for tensor in (*module.parameters(), *module.buffers()))
-        return {"model and data": fixed, "state": self.state().max(), "temporaries": temporaries.max()}
+        parts = {"model and data": fixed, "state": self.state().max(), "temporaries": temporaries.max()}
+        return parts | {"mean model": 2 * self.footprint.model}
 
     def beside_gpu(self) -> dict[str, float]:
         """Return the bytes that such a rank needs on the host in place of the state and the temporaries.
 
-        The models of two rows of the trace are pinned at once, and CuPy rounds each block up to a power of two.
+        The starting points pass through a pinned block, which CuPy rounds up to a power of two and keeps.
         """
         block = 2 ** math.ceil(math.log2(self.agents.max() * self.footprint.model))
-        return {"mean model": 2 * self.footprint.model, "pinned": 2 * block + self._message_buffers().max()}
+        result = (self.agents.max() + 1) * self.footprint.model  # the agents' models and their mean
+        return {"result": result, "pinned": block + self._message_buffers().max()}
 
     def traffic(self) -> Array:
         """The bytes that leave the rank in a round."""

@@ -93,14 +93,19 @@ class SiteRows(CommonRows):
         return self.hood.sum(self.rows.judge(self.problem, models, own)) / count
 
     def of_each(self, models: Array, briefly: bool = False) -> Array:
-        return at_all_sites(self, on_host(models), self.hood)
+        return at_all_sites(self, models, self.hood)
 
 
 def at_all_sites(evaluator: Evaluator, models: Array, hood: Neighborhood) -> Array:
     """Compute `Evaluator.of_each` by sending one agent's models after another to all ranks. COLLECTIVE."""
+    if hood.ranks > 1:
+        models = on_host(models)
     values = np.empty((*models.shape[:2], len(evaluator.names)))
     for agent in range(hood.graph.n_agents):
         is_own = hood.agents == agent
-        shared = hood.sum(models[:, is_own].sum(axis=1, dtype=np.float64))  # the other ranks add zeros
+        if hood.ranks == 1:
+            shared = models[:, agent].astype(np.float64)
+        else:
+            shared = hood.sum(models[:, is_own].sum(axis=1, dtype=np.float64))  # the other ranks add zeros
         values[:, is_own] = evaluator.of_common(shared)[:, None]
     return values

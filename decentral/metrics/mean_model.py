@@ -80,7 +80,7 @@ class Travel(Enum):
 
 @dataclass
 class Averaging:
-    """Averages host arrays of this rank's agents. All methods are COLLECTIVE.
+    """Averages the models of this rank's agents, on the side of the result. All methods are COLLECTIVE.
 
     Attributes:
         start: The starting points of the local agents, shape (n, d), or None if the run has lost agents.
@@ -94,20 +94,20 @@ class Averaging:
         """Write the means (K, d) of the snapshots (K, n, d) to `out`, from a sum over the ranks in its type."""
         for at in range(0, x.shape[2], COLUMNS):
             piece = slice(at, at + COLUMNS)
-            out[:, piece] = self.hood.sum(on_host(x[:, :, piece].sum(axis=1, dtype=out.dtype)))
+            sums = x[:, :, piece].sum(axis=1, dtype=out.dtype)
+            if self.hood.ranks > 1:
+                sums = self.hood.sum(on_host(sums))
+            out[:, piece] = beside(sums, out)
             out[:, piece] /= self.hood.graph.n_agents
 
     def exact(self, x: Agents, out: Array, may_agree: bool) -> None:
-        """Write the mean (1, d) to `out`, with the bits of an export. If the agents agree, only a digest travels.
-
-        x may be on the device, from which it is copied in pieces.
-        """
+        """Write the mean (1, d) to `out`, with the bits of an export. If the agents agree, only a digest travels."""
         hood = self.hood
         agree = may_agree and hood._is_common(x)
         for piece in _pieces(x.shape[1]):
-            rows = hood.take(x[:, piece])
+            rows = x[:, piece] if is_on_device(out) else hood.take(x[:, piece])
             if not agree:
-                out[:, piece] = hood.exact_mean(rows)
+                out[:, piece] = beside(hood.exact_mean(rows), out)
             elif x.dtype == np.float32:
                 out[:, piece] = rows[:1]
             else:  # A sum of equal numbers is rounded in float64.
@@ -126,12 +126,12 @@ class Averaging:
             self._is_start_common = self.hood._is_common(self.start)
         if not self._is_start_common:
             return None
-        estimate = np.array(self.start[:1], x.dtype)
+        estimate = beside(np.array(self.start[:1], x.dtype), x)
         spread = self._spread(x, estimate)
         if not spread < LARGEST_SPREAD:
             return None
         agents = self.hood.graph.n_agents
-        for number in range(1, 2 * x.itemsize):  # More passes would send more than an exact mean.
+        for number in range(1, 2 * x.dtype.itemsize):  # More passes would send more than an exact mean.
             self.refine(estimate, x, k, _compressor(), number)
             before, spread = spread, self._spread(x, estimate)
             # The agents' errors average out, and that of the reply is in proportion to the correction.
@@ -146,9 +146,10 @@ class Averaging:
         hood = self.hood
         agents = hood.graph.n_agents
         purpose = Purpose.TEST + 16 * number
+        own_agents = beside(hood.agents, x)
         for index, piece in enumerate(_pieces(x.shape[1])):
             differences = encodable(x[:, piece] - estimate[:, piece])
-            payloads = compressor.encode(differences, Key(hood.seed, purpose, k, hood.agents, index))
+            payloads = compressor.encode(differences, Key(hood.seed, purpose, k, own_agents, index))
             key = Key(hood.seed, purpose, k, np.array([agents]), index)
             mean = CodedMean(compressor, compressor, differences.shape[1], x.dtype, key, agents)
             estimate[:, piece] += hood.coded_mean(payloads, mean)
@@ -156,7 +157,7 @@ class Averaging:
     def _spread(self, x: Agents, point: Array) -> float:
         """Return the mean squared distance of all agents from a point (1, d), with the same bits on any ranks."""
         distances = np.zeros(self.hood.graph.n_agents)
-        distances[self.hood.agents] = [squared_distances(row[None], point[0]) for row in x]
+        distances[self.hood.agents] = [distances_from(row[None, None], point)[0] for row in x]
         return float(self.hood.sum(distances).mean())
 
 
@@ -174,8 +175,8 @@ def distances_from(x: Array, points: Array) -> Array:
     total = np.zeros(len(x))
     for piece in sides.blocks(x.shape[2], sides.DEVICE_BLOCK // (x.shape[0] * x.shape[1])):
         apart = np.subtract(x[..., piece], points[..., piece], dtype=np.float64)
-        apart *= apart
-        total += on_host(apart.reshape(len(x), -1).sum(axis=1))
+        apart = apart.reshape(len(x), -1)
+        total += on_host(sides.row_dots(apart, apart))
     return total
 
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.kinds import kind_of
 from decentral.metrics.mean_model import COLUMNS
 from decentral.metrics.snapshots import room_for, saves_memory
 from decentral.metrics.suspects import suspects
@@ -27,7 +28,7 @@ DEVICE_POINTS = 1 << 20
 class Objective:
     """Evaluates F at shared models, and at the agents' own. The results are on the host.
 
-    Shared models stay on a device only if there is one rank. Otherwise they have come through the host.
+    With several ranks, gradients and the agents' models are shared through the host.
 
     Attributes:
         f_star: The optimal value F*, or None if it is unknown.
@@ -46,7 +47,8 @@ class Objective:
     def __post_init__(self) -> None:
         if self.evaluated is None:
             self.evaluated = self.problem
-        self.uses_device = isinstance(self.evaluated, OnDevice)
+        is_task_on_device = kind_of(self.problem).is_task and self.hood.device is not None
+        self.uses_device = is_task_on_device or isinstance(self.evaluated, OnDevice)
         self.losses = objective(self.evaluated)
         self._term = getattr(self.problem, "nonsmooth_term", None)
 
@@ -70,6 +72,8 @@ class Objective:
     def at(self, points: Array) -> Array:
         """(2, K): the objective and its squared gradient norm at points (K, d) that all ranks share. COLLECTIVE."""
         agents = self.hood.graph.n_agents
+        if self.hood.ranks > 1:
+            points = on_host(points)
         if is_on_device(points):
             losses, gradients = self.losses.evaluate(points)
             values = self._with_nonsmooth(points[:, : self.problem.d], losses / agents, gradients / agents)

@@ -1,17 +1,18 @@
 """The models that all ranks get for an evaluation or an export: the agents' mean, or the model of one agent."""
 
-from dataclasses import KW_ONLY, dataclass, replace
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral import host
+from decentral import host, kernels
 from decentral.metrics.mean_model import COLUMNS, Averaging, Travel
 from decentral.metrics.running_statistics import RunningStatistics
 from decentral.metrics.snapshots import Snapshot, saves_memory
 from decentral.problems.base import Problem
 from decentral.problems.neural import masked_entries, restore_masked
-from decentral.problems.sides import is_on_device, on_host
+from decentral.problems.sides import beside, is_on_device, on_host
 from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class SharedModels:
         last_cycle: If the common model of that row is to get the agents' last steps, the compressor that sends them.
         travel: How the mean of the other rows travels.
         start: The value of `Averaging.start`.
-        mean: That of the last flush, if it had one snapshot, on the host and until `forget_mean`.
+        mean: That of the last flush, if it had one snapshot, until `forget_mean`.
     """
 
     problem: Problem
@@ -61,16 +62,16 @@ class SharedModels:
         self._averaging = Averaging(self.hood, self.start)
 
     def common_model(self, k: int, x: Agents, state: Any, copy: bool) -> Array | None:
-        """Return the method's common model (1, d) after k rounds, if that stands for the mean. COLLECTIVE."""
+        """Return the method's common model (1, d) after k rounds beside x, if that stands for the mean. COLLECTIVE."""
         if self.travel is not Travel.COMMON:
             return None
-        common = self.hood.take(state.common[:1])
+        common = beside(state.common[:1], x)
         sends_last_cycle = k == self.last_round and self.last_cycle is not None
         masked = masked_entries(self.problem, x[:1])
         if copy or sends_last_cycle or masked:
             common = common.copy()
         if sends_last_cycle:
-            self._averaging.refine(common, on_host(x), k, self.last_cycle)
+            self._averaging.refine(common, x, k, self.last_cycle)
         restore_masked(common, masked)  # The common model has the compressor's error in them.
         return common
 
@@ -79,13 +80,14 @@ class SharedModels:
         found = self._average(x, snapshots)
         restore_masked(found.models, masked_entries(self.problem, x[:, 0]))
         if len(snapshots) == 1:
-            self.mean = replace(found, models=on_host(found.models))
+            self.mean = found
         return found
 
     def final_mean(self, x: Agents, k: int) -> Array:
-        """Return the exact mean (1, d) of the final models after k rounds. The last row may have it. COLLECTIVE."""
+        """Return the exact mean (1, d) of the final models after k rounds on the host. The last row may have it. COLLECTIVE."""
         if self.mean is not None and self.mean.is_exact and self.mean.round == k:
-            return self.mean.models[:, : self.problem.d].astype(x.dtype, copy=False)
+            mean: Array = on_host(self.mean.models[:, : self.problem.d])
+            return mean.astype(x.dtype, copy=False)
         self.forget_mean()
         mean = np.empty((1, self.problem.d), x.dtype)
         self._averaging.exact(x, mean, may_agree=True)
@@ -127,21 +129,15 @@ class SharedModels:
         models[:, : self.problem.d] = self.final_mean(x, k)
         return models
 
-    def _new_means(self, count: int) -> Array:
+    def _new_means(self, count: int, empty: Callable[..., Array] = aligned_empty) -> Array:
         """Return room (count, d + s) for mean models, with the statistics of the last flushed snapshots. COLLECTIVE."""
         dtype: Any = np.float64
         if self.saves_memory:
             dtype = self.hood.dtype
-        models = aligned_empty((count, self.problem.d + self.statistics.size), dtype)
+        models = empty((count, self.problem.d + self.statistics.size), dtype)
         if self.statistics.size:
-            models[:, self.problem.d :] = self.statistics.pooled()[-count:]
+            models[:, self.problem.d :] = beside(self.statistics.pooled()[-count:], models)
         return models
-
-    def _agree(self, x: Agents) -> bool:
-        """Return whether all agents have the same model. COLLECTIVE."""
-        if is_on_device(x) and self.hood.ranks == 1:
-            return bool(on_host((x == x[:1]).all()))
-        return self.hood._is_common(x)
 
     def _average(self, x: Array, snapshots: list[Snapshot]) -> Mean:
         k = snapshots[-1].round
@@ -149,15 +145,18 @@ class SharedModels:
         is_local = is_on_device(x) and self.hood.ranks == 1
         if is_local and self.travel is Travel.SUM and not self.statistics.size and not self.saves_memory:
             return Mean(x.sum(axis=1, dtype=np.float64) / self.hood.n, k, is_exact=False)
-        models = self._new_means(len(x))
+        if is_local or (is_on_device(x) and self.travel is not Travel.SUM):
+            models = self._new_means(len(x), kernels.namespace(x).empty)
+        else:
+            models = self._new_means(len(x))
         parameters = models[:, : x.shape[2]]
         if self.travel is Travel.COMMON:
-            for row, snapshot in zip(parameters, snapshots, strict=True):
-                row[...] = snapshot.common
+            for index, snapshot in enumerate(snapshots):
+                parameters[index : index + 1] = snapshot.common
             return Mean(models, k, is_exact=False)
         if self.travel is Travel.SUM and not (self.saves_memory and is_last):
-            if self.saves_memory and self._agree(x[0]):
-                parameters[...] = on_host(x[:, 0])
+            if self.saves_memory and self.hood._is_common(x[0]):
+                parameters[...] = beside(x[:, 0], parameters)
             else:
                 self._averaging.summed(x, parameters)
             return Mean(models, k, is_exact=False)

@@ -121,4 +121,4 @@ class Snapshots:
         common = self.flushed[index].common
         if common is None:
             return self.models(index).astype(self.hood.dtype, copy=False)
-        return np.repeat(common, self.hood.n, axis=0)
+        return np.repeat(on_host(common), self.hood.n, axis=0)

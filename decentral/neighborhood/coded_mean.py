@@ -11,9 +11,11 @@ from itertools import pairwise
 from typing import Any
 
 import numpy as np
+from msgspec.structs import replace
 
 from decentral import kernels
 from decentral.compressors.base import LARGEST_SCALE
+from decentral.problems.sides import beside
 from decentral.random import Key
 from decentral.state import Array
 
@@ -49,8 +51,8 @@ def sum_decoded(compressor: Any, d: int, dtype: Any, batches: Iterable[Array], f
 
 
 def rounded_mean(rows: Array) -> Array:
-    """Return the mean (1, d) of host rows in their type. They are added in order and in float64, as an export does."""
-    total = np.zeros(rows.shape[1])
+    """Return the mean (1, d) of rows in their type. They are added in order and in float64, as an export does."""
+    total: Array = kernels.namespace(rows).zeros(rows.shape[1], np.float64)
     with np.errstate(over="ignore", invalid="ignore"):
         for row in rows:
             total += row
@@ -104,7 +106,7 @@ def sum_by_columns(rows: Array, ranks: int, transfer: Callable[..., None], reduc
 
 @dataclass(frozen=True)
 class CodedMean:
-    """How messages of d entries become their mean. All arrays are on the host.
+    """How messages of d entries become their mean. The attributes are on the host.
 
     Attributes:
         up: The compressor of the agents' messages, whose entries have the type `dtype`.
@@ -136,15 +138,17 @@ class CodedMean:
         return self._cut(self.up, payloads, columns)
 
     def reply(self, parts: Array, columns: slice) -> Array:
-        """Return the compressed mean of these columns, from the `part` of every agent's message."""
+        """Return the compressed mean of these columns, from the `part` of every agent's message, on their side."""
         size = columns.stop - columns.start
         if not size:
             return np.empty((1, 0), np.uint8)
-        mean = np.zeros((1, self.d), self.mean_dtype)  # An entry's random numbers depend on its place in the row.
+        # An entry's random numbers depend on its place in the row.
+        mean = kernels.namespace(parts).zeros((1, self.d), self.mean_dtype)
         with np.errstate(over="ignore", invalid="ignore"):
             mean[:, columns] = sum_decoded(self.up, size, self.dtype, [parts], self.factors) / self.divisor
         mean[:, columns] = encodable(mean[:, columns])
-        return self._cut(self.back, self.back.encode(mean, self.key), columns)
+        key = replace(self.key, ids=beside(self.key.ids, parts))
+        return self._cut(self.back, self.back.encode(mean, key), columns)
 
     def reply_bytes(self, columns: slice) -> int:
         if columns.start == columns.stop:

@@ -15,6 +15,7 @@ from decentral.neighborhood.coded_mean import CodedMean, divides_mean, rounded_m
 from decentral.neighborhood.means import Pending
 from decentral.neighborhood.mpi_exchange import TAG, ByMPI, SomeRows, Swap, contiguous
 from decentral.neighborhood.neighborhood import Neighborhood
+from decentral.problems.sides import beside
 from decentral.state import Array
 from decentral.transport import collectives, finalization, overhead
 from decentral.transport.endpoint import Endpoint
@@ -257,12 +258,17 @@ class MPINeighborhood(Neighborhood):
         return collectives.all_reduce(self.comm, values, MPI.MAX)
 
     def exact_mean(self, rows: Array) -> Array:
+        if self.ranks == 1:
+            return super().exact_mean(rows)
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
-        return mpi_means.ColumnSum(self.endpoint, senders, rows, rounded_mean).result()
+        return mpi_means.ColumnSum(self.endpoint, senders, self.take(rows), rounded_mean).result()
 
     def coded_mean(self, payloads: Array, mean: CodedMean) -> Array:
+        if self.ranks == 1:
+            return super().coded_mean(payloads, mean)
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
-        return mpi_means.ColumnMean(self.endpoint, senders, payloads, mean).result()
+        transfer = mpi_means.ColumnMean(self.endpoint, senders, self.take(payloads), mean)
+        return transfer.result(partial(beside, other=payloads))
 
     def meet(self, steps: int, why: str) -> Iterator[None]:
         reason = zlib.crc32(why.encode())

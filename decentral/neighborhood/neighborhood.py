@@ -30,6 +30,7 @@ from decentral.neighborhood.coded_mean import CodedMean, rounded_mean
 from decentral.neighborhood.encoding import IDENTITY
 from decentral.neighborhood.exchange import Exchanges
 from decentral.neighborhood.means import Means
+from decentral.problems.sides import is_on_device, on_host
 from decentral.state import Agents, Array, Known
 
 if TYPE_CHECKING:
@@ -116,6 +117,8 @@ class Neighborhood(Exchanges, Means):
 
     def _is_common(self, x: Agents) -> bool:
         """Return whether all agents of all ranks have the same row of x. This call is COLLECTIVE."""
+        if self.ranks == 1 and is_on_device(x):
+            return bool(on_host((x == x[:1]).all()))
         rows_differ = False
         content = hashlib.sha256()
         for at in range(0, x.shape[1], PIECE):
@@ -145,14 +148,14 @@ class Neighborhood(Exchanges, Means):
         return values
 
     def exact_mean(self, rows: Agents) -> Array:
-        """Return the mean (1, d) of the host rows of all agents, with the same bits on any number of ranks.
+        """Return the mean (1, d) of the rows of all agents, with the same bits on any number of ranks.
 
-        It is not counted as traffic. This call is COLLECTIVE.
+        Rows on a device stay there if there is one rank. It is not counted as traffic. This call is COLLECTIVE.
         """
         return rounded_mean(rows)
 
     def coded_mean(self, payloads: Array, mean: CodedMean) -> Array:
-        """Like `exact_mean`, for compressed rows and with a compressed result. This call is COLLECTIVE."""
+        """Like `exact_mean`, for compressed rows and with a compressed result, on their side. This call is COLLECTIVE."""
         columns = slice(0, mean.d)
         return mean.decoded(mean.reply(payloads, columns), columns)
 

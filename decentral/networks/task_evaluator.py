@@ -14,6 +14,7 @@ from decentral.metrics.sums import Sums
 from decentral.networks import task_scores
 from decentral.networks.task_problem import TaskProblem
 from decentral.networks.task_shares import TEST
+from decentral.problems.sides import on_host
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ class TaskEvaluator:
         flat = models.reshape(-1, models.shape[-1])
         values = np.empty((len(flat), len(self.names)))
         for i, model in enumerate(flat):
-            if i > 0 and np.array_equal(model, flat[i - 1]):  # as after a common start
+            if i > 0 and on_host((model == flat[i - 1]).all()):  # as after a common start
                 values[i] = values[i - 1]
                 continue
             tally = self._tally(model, slice(None, None, stride), predicts=not briefly)

@@ -22,6 +22,7 @@ from decentral.networks.task_steps import Steps
 from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData
 from decentral.problems.neural import NeuralProblem, Segment, Step
+from decentral.problems.sides import beside, is_on_device
 from decentral.random import Key, Purpose, minibatches
 from decentral.registry import named
 from decentral.roles import Hashed, Role
@@ -204,7 +205,10 @@ class TaskProblem(NeuralProblem):
         """Return a context in which the module is this model: d parameters, optionally followed by the buffers."""
         for mask in self.masks:
             mask.check()
-        point = np.require(point, self.dtype, "W")
+        if is_on_device(point):
+            point = point.astype(self.dtype, copy=False)
+        else:
+            point = np.require(point, self.dtype, "W")
         buffers = point[self.d :] if len(point) > self.d else self.training_mode.start
         return self.model.holding(tensor_of(point[: self.d]), tensor_of(buffers))
 
@@ -378,7 +382,7 @@ class TaskProblem(NeuralProblem):
         most = self.keys.loss_samples
         if gradient is not None:
             most = self.keys.samples_of_gradient
-            summed = tensor_of(gradient).to(self.model.device)  # On the CPU, it is the same memory.
+            summed = tensor_of(gradient).to(self.model.device)  # It is copied only from the host to a GPU.
         total = 0.0
         total_weight = 0.0
         has_gradient = np.zeros(len(self.model.parameters), bool)
@@ -421,7 +425,7 @@ class TaskProblem(NeuralProblem):
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         losses = np.zeros(len(points))
-        gradients = np.zeros((len(points), self.d), self.dtype)
+        gradients = kernels.namespace(points).zeros((len(points), self.d), self.dtype)
         for k, i in np.ndindex(len(points), self.n):
             own = gradients[k]
             if i > 0:
@@ -429,7 +433,7 @@ class TaskProblem(NeuralProblem):
             losses[k] += self._loss(i, points[k], own)
             if i > 0:
                 gradients[k] += own
-        return losses, gradients
+        return beside(losses, points), gradients
 
 
 def _weighted(terms: list[Term], losses: list[Any]) -> list[Any]:

@@ -39,6 +39,8 @@ def rows_at(a: Array, index: Array) -> Array:
 
 def row_dots(a: Array, b: Array) -> Array:
     """Return the inner products (K,) of the rows of two matrices (K, d)."""
+    if is_on_device(a) and len(a) == 1:  # Along an axis, CuPy would give the row only one block of threads.
+        return (a * b).sum().reshape(1)
     if is_on_device(a):
         return (a * b).sum(axis=1)
     return np.einsum("kd,kd->k", a, b)  # type: ignore[no-any-return]

@@ -17,6 +17,7 @@ from decentral.errors import Notice, Topic
 from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
+from decentral.problems.sides import on_host
 from decentral.runner.judging import coefficient_error, final_checks, findings, health, hindsight, task_faults
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
@@ -175,7 +176,7 @@ class Judge:
         if not metrics.keeps_mean or metrics.shared.mean is None:
             return None
         if best.update(row):
-            self.ledger.new_best = metrics.shared.mean.models
+            self.ledger.new_best = on_host(metrics.shared.mean.models)
         if not best.ends_run:
             return None
         why = f"stopped early: {best.metric} has not improved since round {best.round}"

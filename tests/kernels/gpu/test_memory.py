@@ -92,7 +92,7 @@ def test_so_are_the_parts_of_ranks(tmp_path, monkeypatch):
     check_storage(ranks, ranks.all_gather(str(tmp_path))[0], monkeypatch, "agents")
 
 
-def test_a_run_pins_its_models_once(tmp_path, monkeypatch, request):
+def test_a_run_pins_only_pieces_of_its_models(tmp_path, monkeypatch, request):
     d = 1000
     live = weakref.WeakValueDictionary()
     totals = []
@@ -107,7 +107,7 @@ def test_a_run_pins_its_models_once(tmp_path, monkeypatch, request):
     monkeypatch.setattr(npz, "PIECE", PIECE)
     monkeypatch.setattr(final, "SMALL", 0)
     decentral.run(configured(tmp_path, d, device="cuda"), ranks=Ranks())
-    assert max(totals) / (4 * d * 4) == pytest.approx(1, abs=0.2)
+    assert max(totals) / (4 * d * 4) < 0.2
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ import decentral
 from decentral.cli.preview import preview
 from decentral.errors import RunWarning
 from decentral.launcher import launched
+from decentral.runner.running.attempt import Attempt
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 from decentral.networks.task_buffers import Buffers  # noqa: E402
@@ -103,6 +104,83 @@ def test_a_task_trains_as_on_the_cpu(any_gpu, case):
     with any_gpu.configured():
         on_gpu = jobs.run(job, overrides, device=str(any_gpu.device), **keys)
     assert_same_result(on_gpu, on_cpu)
+
+
+def wide_with_test():
+    return replace(wide(), test=jobs.points(6))
+
+
+def wide_with_site_tests():
+    tests = [jobs.points(6) for _ in range(3)]
+    return replace(wide(), test=tests.__getitem__)
+
+
+ALL_METRICS = ["loss", "consensus", "test_loss", "loss_agents", "test_loss_agents"]
+GRADIENTS = ["grad_norm_sq", "grad_norm_sq_worst"]
+MEANS = {
+    "exact": (wide_with_test, method("lt-admm-cc-inner", step_size=1e-4, compressor="identity")),
+    "estimated": (wide_with_test, method("lt-admm-cc-inner", step_size=1e-4, compressor="eden:2")),
+    "common": (wide_with_test, method("lt-admm-cc-inner", step_size=1e-4, compressor="eden:2", exchange="mean")),
+    "equal": (wide_with_test, method("all-reduce", step_size=1e-4)),
+    "at the sites": (wide_with_site_tests, method("d-psgd", step_size=1e-4)),
+}
+
+
+@pytest.fixture
+def downloads(monkeypatch):
+    """The numbers of entries of the floating-point arrays that the rows of the trace copy to the host."""
+    sizes = []
+    get = strict.ndarray.get
+
+    def noting(a, *arguments, **keys):
+        if a.dtype.kind == "f":
+            sizes.append(a.size)
+        return get(a, *arguments, **keys)
+
+    def watch(name):
+        original = getattr(Attempt, name)
+
+        def watched(attempt, *arguments, **keys):
+            with monkeypatch.context() as patch:
+                if 1 < attempt.k < attempt.end:  # The first rows check kernels, and the last has the result.
+                    patch.setattr(strict.ndarray, "get", noting)
+                return original(attempt, *arguments, **keys)
+
+        monkeypatch.setattr(Attempt, name, watched)
+
+    for name in "_models_for_row", "_take_row", "_flush":
+        watch(name)
+    return sizes
+
+
+def run_with_mean(mean, metrics, graph, **keys):
+    job, algorithm = MEANS[mean]
+    problem = {"task": f"{__file__}:{job.__name__}", "loss_samples": 8}
+    record = {"every": 1, "metrics": metrics}
+    return jobs.run(graph=graph, rounds=3, problem=problem, record=record, **algorithm, **keys)
+
+
+@pytest.mark.parametrize("mean", MEANS)
+def test_the_rows_of_a_task_download_no_model(any_gpu, downloads, mean):
+    on_cpu = run_with_mean(mean, ALL_METRICS + GRADIENTS, "complete:3", out="cpu")
+    with any_gpu.configured():
+        on_gpu = run_with_mean(mean, ALL_METRICS + GRADIENTS, "complete:3", device=str(any_gpu.device))
+    assert any_gpu.is_real or 0 < max(downloads) < 100
+    assert on_gpu.trace.keys() == on_cpu.trace.keys()
+    rtol = 1e-2 if any_gpu.is_real else 1e-5  # There, other rounding changes some codes of the messages.
+    for name in on_cpu.trace.keys() - {"seconds"}:
+        np.testing.assert_allclose(on_gpu.trace[name], on_cpu.trace[name], rtol=rtol, atol=1e-12, err_msg=name)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("mean", ["estimated", "common"])
+def test_on_ranks_only_compressed_models_reach_the_host(gpu, downloads, mean):
+    graph = f"complete:{max(launched(), 2)}"
+    on_cpu = run_with_mean(mean, ALL_METRICS, graph, out="cpu")
+    with gpu():
+        on_gpu = run_with_mean(mean, ALL_METRICS, graph, device="cuda:1")
+    assert 0 < max(downloads) < 100
+    assert on_gpu.row | {"seconds": 0} == pytest.approx(on_cpu.row | {"seconds": 0}, rel=1e-5)
 
 
 def test_cupy_works_on_the_stream_of_pytorch(gpu, monkeypatch):
