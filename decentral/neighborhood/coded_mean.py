@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from decentral import kernels
 from decentral.compressors.base import LARGEST_SCALE
-from decentral.problems.sides import beside
 from decentral.random import Key
 from decentral.state import Array
 
@@ -142,12 +141,12 @@ class CodedMean:
         size = columns.stop - columns.start
         if not size:
             return np.empty((1, 0), np.uint8)
-        # An entry's random numbers depend on its place in the row.
-        mean = kernels.namespace(parts).zeros((1, self.d), self.mean_dtype)
+        arrays = kernels.namespace(parts)
+        mean = arrays.zeros((1, self.d), self.mean_dtype)  # An entry's random numbers depend on its place in the row.
         with np.errstate(over="ignore", invalid="ignore"):
             mean[:, columns] = sum_decoded(self.up, size, self.dtype, [parts], self.factors) / self.divisor
         mean[:, columns] = encodable(mean[:, columns])
-        key = replace(self.key, ids=beside(self.key.ids, parts))
+        key = replace(self.key, ids=arrays.asarray(self.key.ids))
         return self._cut(self.back, self.back.encode(mean, key), columns)
 
     def reply_bytes(self, columns: slice) -> int:

@@ -15,7 +15,6 @@ from decentral.neighborhood.coded_mean import CodedMean, divides_mean, rounded_m
 from decentral.neighborhood.means import Pending
 from decentral.neighborhood.mpi_exchange import TAG, ByMPI, SomeRows, Swap, contiguous
 from decentral.neighborhood.neighborhood import Neighborhood
-from decentral.problems.sides import beside
 from decentral.state import Array
 from decentral.transport import collectives, finalization, overhead
 from decentral.transport.endpoint import Endpoint
@@ -268,7 +267,7 @@ class MPINeighborhood(Neighborhood):
             return super().coded_mean(payloads, mean)
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
         transfer = mpi_means.ColumnMean(self.endpoint, senders, self.take(payloads), mean)
-        return transfer.result(partial(beside, other=payloads))
+        return transfer.result(np.asarray if isinstance(payloads, np.ndarray) else self.give)
 
     def meet(self, steps: int, why: str) -> Iterator[None]:
         reason = zlib.crc32(why.encode())

@@ -30,7 +30,6 @@ from decentral.neighborhood.coded_mean import CodedMean, rounded_mean
 from decentral.neighborhood.encoding import IDENTITY
 from decentral.neighborhood.exchange import Exchanges
 from decentral.neighborhood.means import Means
-from decentral.problems.sides import is_on_device, on_host
 from decentral.state import Agents, Array, Known
 
 if TYPE_CHECKING:
@@ -117,8 +116,8 @@ class Neighborhood(Exchanges, Means):
 
     def _is_common(self, x: Agents) -> bool:
         """Return whether all agents of all ranks have the same row of x. This call is COLLECTIVE."""
-        if self.ranks == 1 and is_on_device(x):
-            return bool(on_host((x == x[:1]).all()))
+        if self.ranks == 1 and not isinstance(x, np.ndarray):
+            return bool(self.take((x == x[:1]).all()))
         rows_differ = False
         content = hashlib.sha256()
         for at in range(0, x.shape[1], PIECE):
@@ -155,7 +154,7 @@ class Neighborhood(Exchanges, Means):
         return rounded_mean(rows)
 
     def coded_mean(self, payloads: Array, mean: CodedMean) -> Array:
-        """Like `exact_mean`, for compressed rows and with a compressed result, on their side. This call is COLLECTIVE."""
+        """Like `exact_mean`, for compressed rows. The result is on their device. This call is COLLECTIVE."""
         columns = slice(0, mean.d)
         return mean.decoded(mean.reply(payloads, columns), columns)
 
