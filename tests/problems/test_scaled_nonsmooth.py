@@ -58,7 +58,7 @@ def test_a_lasso_on_a_raw_table_is_that_of_scikit_learn(source, method):
         features = X[:, 1:4]
         data |= {"X": features, "intercept": False}
     outcome, model = fitted(data, {"l1": 0.05, "l2": 0}, algorithm=method)
-    peer = Lasso(0.05, fit_intercept=has_intercept, tol=1e-14, max_iter=10**5).fit(features, Y)
+    peer = Lasso(0.05, fit_intercept=has_intercept, tol=1e-11, max_iter=10**5).fit(features, Y)
     np.testing.assert_allclose(model.coef, peer.coef_, rtol=1e-6)  # Its zeros must be exact.
     assert model.intercept == pytest.approx(peer.intercept_, rel=1e-6) and 0 in peer.coef_
     optimum = np.mean((peer.predict(features) - Y) ** 2) / 2 + 0.05 * np.abs(peer.coef_).sum()
@@ -67,7 +67,7 @@ def test_a_lasso_on_a_raw_table_is_that_of_scikit_learn(source, method):
 
 def test_an_elastic_net_keeps_both_penalties():
     _, model = fitted((X, Y), {"l1": 0.05, "l2": 0.15})
-    peer = ElasticNet(0.2, l1_ratio=0.25, tol=1e-14).fit(X, Y)
+    peer = ElasticNet(0.2, l1_ratio=0.25, tol=1e-11).fit(X, Y)
     np.testing.assert_allclose(model.coef, peer.coef_, rtol=1e-6)
 
 
