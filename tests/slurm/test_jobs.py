@@ -25,6 +25,8 @@ SCRIPT = Path(__file__).parents[2] / "launch" / "slurm.sh"
 TWO_NODES = ("--nodes=2", "--ntasks=2", "--time=5")
 ONE_NODE = ("--nodes=1", "--ntasks=2", "--time=5")
 CASES: dict[str, Callable[[User], None]] = {}
+RACE_IN_MPI_INIT = re.compile(r"mca_pml_ob1_recv_frag_callback_match\+.*ompi_mpi_init\+", re.DOTALL)
+"""The backtrace of https://github.com/open-mpi/ompi/issues/12495, which ends a rank before MPI has started."""
 
 
 def case(function: Callable[[User], None]) -> Callable[[User], None]:
@@ -392,7 +394,13 @@ def undisturbed(user: User) -> bytes:
 
 def run_case(name: str, clusters: dict[str, Cluster], reference: Future[bytes]) -> None:
     site = SITES.get(name, Site())
-    CASES[name](User(clusters[site.mpi_default], name, reference, site.mpi))
+    cluster = clusters[site.mpi_default]
+    try:
+        CASES[name](User(cluster, name, reference, site.mpi))
+    except AssertionError as error:
+        if not RACE_IN_MPI_INIT.search(str(error)):
+            raise
+        CASES[name](User(cluster, f"{name}_again", reference, site.mpi))
 
 
 @pytest.fixture(scope="module")
