@@ -257,14 +257,10 @@ class MPINeighborhood(Neighborhood):
         return collectives.all_reduce(self.comm, values, MPI.MAX)
 
     def exact_mean(self, rows: Array) -> Array:
-        if self.ranks == 1:
-            return super().exact_mean(rows)
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
         return mpi_means.ColumnSum(self.endpoint, senders, self.take(rows), rounded_mean).result()
 
     def coded_mean(self, payloads: Array, mean: CodedMean) -> Array:
-        if self.ranks == 1:
-            return super().coded_mean(payloads, mean)
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
         transfer = mpi_means.ColumnMean(self.endpoint, senders, self.take(payloads), mean)
         return transfer.result(np.asarray if isinstance(payloads, np.ndarray) else self.give)

@@ -149,7 +149,7 @@ class Neighborhood(Exchanges, Means):
     def exact_mean(self, rows: Agents) -> Array:
         """Return the mean (1, d) of the rows of all agents, with the same bits on any number of ranks.
 
-        Rows on a device stay there if there is one rank. It is not counted as traffic. This call is COLLECTIVE.
+        Rows on a device stay there in a run without MPI. It is not counted as traffic. This call is COLLECTIVE.
         """
         return rounded_mean(rows)
 
