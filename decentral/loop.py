@@ -34,6 +34,7 @@ from decentral.algorithms.schedule import Schedule
 from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
+from decentral.kernels import cupy_settings
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import NeuralProblem, masked_entries, restore_masked
 from decentral.problems.on_device import evaluated
@@ -124,6 +125,7 @@ class Setup:
         self.hood.close()
         if isinstance(self.problem, NeuralProblem):
             self.problem.close()
+            cupy_settings.restore()
 
     @property
     def coordinates(self) -> AnyCoordinates | None:

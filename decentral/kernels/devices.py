@@ -8,10 +8,12 @@ next `Device.fetch` raises the error. That happens when messages go to other pro
 diverged run may therefore continue for some rounds, and its error names the last of them.
 """
 
+import ctypes
 import errno
 import sys
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +30,12 @@ AMD_DRIVER, NVIDIA_DRIVER = Path("/dev/kfd"), Path("/dev/nvidiactl")
 ONLY_NVIDIA = "and only NVIDIA's GPUs are supported. Use the CPU"
 LONG_ROW = 1 << 14
 """A longer row is reduced by itself. Along an axis, CuPy would give it only one block of threads."""
+STAGED = 1 << 22
+"""An array of up to this many bytes goes to the device through a pinned block, which CuPy keeps for good."""
+PAGEABLE = 0
+"""CUDA's type of the host memory that is not pinned."""
+RELAXED_CAPTURE = 2
+"""In CUDA's default mode, a thread that allocates or waits spoils the capture of a graph in any other thread."""
 SEARCHES = 16
 """The last top-k thresholds are cached for this many sequences of calls."""
 worker = 0
@@ -93,6 +101,12 @@ def count_gpus(name: str) -> int:
     except Exception as error:  # CuPy raises its own classes if there is no driver or no device.
         reason = f"{error}{_likely_cause(str(error), runtime)}"
         raise ConfigError(f"no GPU is available ({reason})") from None
+
+
+@cache
+def driver() -> ctypes.CDLL:
+    """Return NVIDIA's driver, for the functions that CuPy lacks."""
+    return ctypes.CDLL("libcuda.so.1")
 
 
 def is_inherited() -> bool:
@@ -188,14 +202,24 @@ class Device:
         """The module `cupy`."""
         return gpu.cupy()
 
+    def serve_in_background(self) -> None:
+        """Select this GPU in the calling thread, and let that thread work while another captures a CUDA graph."""
+        gpu.cupy().cuda.Device(self.number).use()
+        driver().cuThreadExchangeStreamCaptureMode(ctypes.byref(ctypes.c_int(RELAXED_CAPTURE)))
+
     # --- to the device and back ---
 
     def give(self, a: Array) -> Array:
-        """Copy a host array to the device without waiting for earlier work.
+        """Copy a host array to the device. Only one that is long and not pinned may wait for earlier work.
 
         Pinned memory, from `buffer` or `fetch`, is read asynchronously. Do not write to it before the next `fetch`.
         """
-        return gpu.cupy().asarray(a)
+        cupy = gpu.cupy()
+        if a.nbytes <= STAGED or cupy.cuda.runtime.pointerGetAttributes(a.ctypes.data).type != PAGEABLE:
+            return cupy.asarray(a)
+        copy = cupy.empty(a.shape, a.dtype, "F" if a.flags.fnc else "C")
+        copy.set(a)
+        return copy
 
     def give_table(self, table: Array) -> Array:
         """Give a small float64 array that kernels only read. If it equals the last one, that copy is used again."""

@@ -13,6 +13,7 @@ class SideStream:
     def __init__(self, device: Device):
         self._device = device
         self._stream = device.namespace.cuda.Stream(non_blocking=True, priority=-1)
+        self._pool = device.namespace.cuda.MemoryPool()  # PyTorch's has blocks that its own stream still uses.
         device.has_side_stream = True
 
     def apply(self, function: Callable[[Array], Array], rows: Array) -> Array:
@@ -21,11 +22,14 @@ class SideStream:
         Other streams must have finished with the arrays that `function` uses, and leave them alone until this call returns.
         The errors that its kernels flag are left to the next `Device.fetch`.
         """
-        device, cupy = self._device, self._device.namespace
-        # CuPy's pool keeps the memory of each stream apart. PyTorch's would hand out blocks that its own stream still uses.
-        pool = cupy.get_default_memory_pool()
-        with cupy.cuda.Device(device.number), self._stream, cupy.cuda.using_allocator(pool.malloc):
+        device, cuda = self._device, self._device.namespace.cuda
+        with cuda.Device(device.number), self._stream, cuda.using_allocator(self._pool.malloc):
             try:
                 return device.start_fetch(function(device.give(rows)))
             finally:
                 device.wait()
+
+    def close(self) -> None:
+        """Return the memory of the temporaries to the driver."""
+        with self._device.namespace.cuda.Device(self._device.number):
+            self._pool.free_all_blocks()

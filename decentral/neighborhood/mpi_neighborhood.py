@@ -302,5 +302,7 @@ class MPINeighborhood(Neighborhood):
         self.settle()
         if not any(transfer.under_way for transfer in in_flight if transfer.endpoint is self.endpoint):
             self.forget()
+        if self._side_stream is not None:
+            self._side_stream.close()
         if not SURVIVES:  # The call is collective. Pending requests keep the communicator until they are complete.
             self.comm.Free()

@@ -3,8 +3,6 @@
 import dataclasses
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +10,7 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, need
-from decentral.kernels import gpu
+from decentral.kernels import cupy_settings, gpu
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -113,20 +111,17 @@ def _cudnn_has_default() -> bool:
     return is_default
 
 
-_displaced_streams: ContextVar[list[Any] | None] = ContextVar("displaced_streams", default=None)
+def allocate(size: int) -> Any:
+    """Return memory for CuPy from PyTorch's pool, on the current GPU and stream.
 
-
-@contextmanager
-def restoring_stream() -> Iterator[None]:
-    """Give the script its current stream of CuPy back, if `share_with_torch` replaces it within this block."""
-    displaced: list[Any] = []
-    token = _displaced_streams.set(displaced)
+    PyTorch's storage frees it. A Python function could not, because an array may outlive all modules when Python exits.
+    """
+    torch, cuda = import_torch(), gpu.cupy().cuda
     try:
-        yield
-    finally:
-        _displaced_streams.reset(token)
-        if displaced:
-            displaced[0].use()
+        storage = torch.UntypedStorage(size, device="cuda")
+    except torch.OutOfMemoryError as error:  # CuPy's own allocator raises a MemoryError too.
+        raise MemoryError(str(error)) from None
+    return cuda.MemoryPointer(cuda.UnownedMemory(storage.data_ptr(), size, storage, storage.device.index), 0)
 
 
 def share_with_torch(device: Device) -> None:
@@ -138,25 +133,9 @@ def share_with_torch(device: Device) -> None:
     cuda = import_torch().cuda
     own = device_in_torch(device)
     cuda.set_device(own)
-    if (displaced := _displaced_streams.get()) is not None:
-        displaced.append(gpu.cupy().cuda.get_current_stream())
-    gpu.cupy().cuda.Stream.from_external(cuda.current_stream(own.index)).use()
+    cupy_settings.replace(cuda.current_stream(own.index), allocate)
     if import_torch().__version__ < TELLS_DEFAULT:
         _limit_tf32()  # The user's function then makes a visible change if it turns TF32 on.
-
-    def allocate(size: int, number: int) -> int:
-        try:
-            return int(cuda.caching_allocator_alloc(size, number))
-        except cuda.OutOfMemoryError as error:  # CuPy's own allocator raises a MemoryError too.
-            raise MemoryError(str(error)) from None
-
-    delete = cuda.caching_allocator_delete  # Arrays may outlive the module's attributes when Python exits.
-
-    def free(pointer: int, number: int) -> None:
-        delete(pointer)
-
-    cupy = gpu.cupy()
-    cupy.cuda.set_allocator(cupy.cuda.PythonFunctionAllocator(allocate, free).malloc)
 
 
 @cache

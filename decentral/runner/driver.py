@@ -26,10 +26,10 @@ from decentral.experiment import Experiment
 from decentral.experiment.from_python import as_experiment
 from decentral.experiment.schema import with_essence
 from decentral.experiment.site_files import SiteTable
+from decentral.kernels import cupy_settings
 from decentral.launcher import exits, launched
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
-from decentral.networks import tensors
 from decentral.preparation import sites
 from decentral.preparation.prepare import Loaded, closed_on_error, complete, load_problem
 from decentral.preparation.reading import Reading
@@ -162,7 +162,7 @@ def _driver(experiment: Experiment, request: Request, watch: Watch | None, ranks
     """Yield the driver of a run, once the ranks have met and agree on its digest. COLLECTIVE."""
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
     # Each attempt repeats the set-up, and so its messages.
-    with logs.listening(logs.without_repeats(listener)), tensors.restoring_stream(), ExitStack() as held:
+    with logs.listening(logs.without_repeats(listener)), cupy_settings.held(), ExitStack() as held:
         if launched() > 1:
             watchdog.watch.limit = experiment.transport.timeout
         if ranks is None:

@@ -229,13 +229,7 @@ class Checkpoint(Struct, eq=False):
         stored = self.arrays[name]
         if not isinstance(stored, Stored):
             rows = np.ascontiguousarray(stored[numbers])
-            if device is None:
-                return rows
-            on_device = device.empty(rows.shape, rows.dtype)
-            flat = on_device.reshape(-1)
-            for number, piece in enumerate(npz.pieces_of(rows)):  # CuPy keeps a pinned block for its largest copy.
-                flat[number * npz.PIECE : (number + 1) * npz.PIECE] = device.give(piece)
-            return on_device
+            return rows if device is None else device.give(rows)
         is_usable = spare is not None and spare.size > npz.PIECE and spare.flags.carray
         return stored.read(numbers, spare if is_usable else None, device)
 

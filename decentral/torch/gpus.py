@@ -12,6 +12,7 @@ from typing import Any
 from torch import Tensor, cuda
 
 from decentral.kernels import gpu
+from decentral.networks.tensors import allocate
 
 _selected: ContextVar[int | None] = ContextVar("gpu", default=None)
 _streams: dict[int, dict[Any, Any]] = defaultdict(dict)
@@ -28,7 +29,6 @@ def using(number: int | None) -> Iterator[None]:
         yield
         return
     cupy = gpu.cupy()
-    allocator = cupy.cuda.PythonFunctionAllocator(cuda.caching_allocator_alloc, _free)
     token = _selected.set(number)
     try:
         # PyTorch comes first. CuPy would return to the previous GPU in a way that creates a CUDA context there.
@@ -36,7 +36,7 @@ def using(number: int | None) -> Iterator[None]:
             cuda.device(number),
             cupy.cuda.Device(number),
             _current_stream(number),
-            cupy.cuda.using_allocator(allocator.malloc),
+            cupy.cuda.using_allocator(allocate),
         ):
             yield
     finally:
@@ -46,10 +46,6 @@ def using(number: int | None) -> Iterator[None]:
 def record_event(number: int) -> cuda.Event:
     """Record and return a CUDA event that completes after the work queued so far on a GPU's current stream."""
     return cuda.current_stream(number).record_event()  # type: ignore[no-any-return,no-untyped-call]
-
-
-def _free(pointer: int, number: int) -> None:
-    cuda.caching_allocator_delete(pointer)  # type: ignore[no-untyped-call]
 
 
 def keep_for_current_stream(t: Tensor) -> None:

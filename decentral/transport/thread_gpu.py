@@ -1,7 +1,7 @@
 """The GPU of the threads that call MPI in the background.
 
 Any MPI call may advance all messages of the process. If some are in device memory, the calling thread needs the CUDA
-context of their GPU, and CUDA selects a GPU for each thread separately.
+context of their GPU, and CUDA selects a GPU for each thread separately. Such a thread also computes on a `SideStream`.
 """
 
 from collections.abc import Callable
@@ -20,9 +20,7 @@ class ThreadGPU:
 
     def require(self, device: Device) -> None:
         """Note that MPI gets memory of this device from now on."""
-        cuda = device.namespace.cuda
-        number = device.number
-        self._use = lambda: cuda.Device(number).use()
+        self._use = device.serve_in_background
 
     def select(self) -> None:
         """Select that GPU in the calling thread."""

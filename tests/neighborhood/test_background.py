@@ -10,6 +10,7 @@ import pytest
 
 from decentral import compressors
 from decentral.graph import Graph, mixing
+from decentral.kernels.devices import Device
 from decentral.neighborhood import InProcess, StartedExchange, place
 from decentral.transport import collectives, fragments
 from decentral.transport.overhead import Overhead
@@ -159,20 +160,27 @@ def test_start_ahead_has_the_handle_of_start(hood, is_postponed):
 
 
 def test_both_threads_that_call_mpi_select_the_gpu_of_device_buffers(hood, monkeypatch):
-    selected = {}
+    selected, modes = {}, {}
 
     def cuda_device(number):
         return SimpleNamespace(use=lambda: selected.update({threading.current_thread().name: number}))
 
+    def set_capture_mode(mode):
+        modes[threading.current_thread().name] = mode._obj.value
+
     cuda = SimpleNamespace(Device=cuda_device, runtime=SimpleNamespace(getDeviceCount=lambda: 2))
+    driver = SimpleNamespace(cuThreadExchangeStreamCaptureMode=set_capture_mode)
+    monkeypatch.setattr("decentral.kernels.gpu.cupy", lambda: SimpleNamespace(cuda=cuda, asarray=np.asarray))
+    monkeypatch.setattr("decentral.kernels.devices.driver", lambda: driver)
     monkeypatch.setattr("decentral.neighborhood.mpi_neighborhood.warn_of_idle_gpus", lambda *_: None)
     monkeypatch.setattr(thread_gpu, "_use", lambda: None)
     hood._device_buffers = "yes"
-    hood.to_device(SimpleNamespace(number=1, namespace=SimpleNamespace(cuda=cuda), give=np.asarray))
+    hood.to_device(Device(1, "stand-in"))
     finish_heartbeat = hood.comm.start_max(np.zeros(1))
-    compute_until(lambda: len(selected) == 2)
+    compute_until(lambda: len(modes) == 2)
     finish_heartbeat()
     assert selected == {"decentral-progress": 1, "decentral-watch": 1}
+    assert modes == {"decentral-progress": 2, "decentral-watch": 2}  # They do not spoil the capture of a graph.
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])

@@ -31,6 +31,8 @@ API cuCtxGetDevice(int *device) {
     return process_status();
 }
 
+API cuThreadExchangeStreamCaptureMode(int *) { return SUCCESS; }
+
 API cuModuleLoadData(Module **module, const char *image) {
     trace("load");
     return guarded([&] {

@@ -114,12 +114,17 @@ def make_strict(cupy: ModuleType) -> None:
     cupy.cuda.set_allocator(None)  # without a pool, each array has its own bounds and poison
 
 
+def replace_driver(devices: ModuleType) -> None:
+    devices.driver = library
+
+
 AFTER_IMPORT = {
     "cuda.bindings.cyruntime": replace_capsules,
     "cuda.bindings.cydriver": replace_capsules,
     "nvmath.bindings.cycublas": replace_capsules,
     "cupy.cuda.thrust": replace_thrust,
     "cupy": make_strict,
+    "decentral.kernels.devices": replace_driver,
 }
 
 

@@ -15,6 +15,7 @@ do so before you add one. Left out for what that version does:
 - `view` does not check alignment, and a misaligned access ends the CUDA context.
 """
 
+import weakref
 from collections import Counter
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -203,6 +204,12 @@ class ndarray(NDArrayOperatorsMixin):
     def transpose(self, *axes):
         return ndarray(self.host.transpose(*axes))
 
+    def set(self, values):
+        assert (values.shape, values.dtype) == (self.shape, self.dtype)
+        counts["given"] += 1
+        work()
+        self.host[...] = values
+
     def get(self, out=None, blocking=True):
         counts["fetched"] += 1
         out = np.empty_like(self.host, order="C") if out is None else out
@@ -248,6 +255,16 @@ def synchronize():
 class Pinned(bytearray):
     """What `alloc_pinned_memory` returns."""
 
+    every = weakref.WeakValueDictionary()
+
+    def __init__(self, size):
+        super().__init__(size)
+        self.every[np.frombuffer(self, np.uint8).ctypes.data] = self
+
+    @classmethod
+    def has(cls, address):
+        return any(0 <= address - begin < len(block) for begin, block in cls.every.items())
+
 
 def is_pinned(a):
     while isinstance(a, np.ndarray | memoryview):
@@ -257,7 +274,7 @@ def is_pinned(a):
 
 def filled(a):
     """With bytes of ones: NaN, and integers that no array has room for."""
-    np.copyto(a.host.reshape(-1).view(np.uint8), 0xFF)
+    np.copyto(a.host.ravel("K").view(np.uint8), 0xFF)
     return a
 
 
@@ -282,14 +299,13 @@ class Context(SimpleNamespace, nullcontext):
 class Cupy:
     """The module, with the kernels of an `Emulator` on `devices` devices."""
 
-    empty = staticmethod(lambda shape, dtype: filled(ndarray(np.empty(shape, dtype))))
+    empty = staticmethod(lambda shape, dtype, order="C": filled(ndarray(np.empty(shape, dtype, order))))
     zeros = staticmethod(lambda shape, dtype: ndarray(np.zeros(shape, dtype)))
     ones = staticmethod(lambda shape: ndarray(np.ones(shape)))
     arange = staticmethod(lambda stop: ndarray(np.arange(stop)))
     ascontiguousarray = staticmethod(lambda a: ndarray(np.ascontiguousarray(a.host)))
     empty_like = staticmethod(np.empty_like)
     asarray = staticmethod(asarray)
-    get_default_memory_pool = staticmethod(lambda: SimpleNamespace(malloc=None))
     asnumpy = staticmethod(lambda a: a.get())
     from_dlpack = staticmethod(lambda tensor: ndarray(np.from_dlpack(tensor)))
 
@@ -300,9 +316,11 @@ class Cupy:
             Device=lambda number=None: Context(id=self.used, use=lambda: setattr(self, "used", number)),
             Stream=lambda non_blocking, priority: Context(),
             using_allocator=lambda allocate: Context(),
+            MemoryPool=lambda: SimpleNamespace(malloc=None, free_all_blocks=lambda: None),
             alloc_pinned_memory=Pinned,
             get_current_stream=lambda: SimpleNamespace(synchronize=synchronize),
             runtime=SimpleNamespace(
+                pointerGetAttributes=lambda address: SimpleNamespace(type=int(Pinned.has(address))),
                 getDeviceCount=lambda: devices,
                 getDeviceProperties=lambda number: {"name": f"stand-in {number}".encode()},
             ),
@@ -312,6 +330,8 @@ class Cupy:
         """Take the place of CuPy and its extensions."""
         monkeypatch.setattr("decentral.kernels.gpu.cupy", lambda: self)
         monkeypatch.setattr("decentral.kernels.gpu.cupyx", lambda: self)
+        driver = SimpleNamespace(cuThreadExchangeStreamCaptureMode=lambda mode: 0)
+        monkeypatch.setattr("decentral.kernels.devices.driver", lambda: driver)
 
     def empty_pinned(self, shape, dtype):
         size = int(np.prod(shape)) * np.dtype(dtype).itemsize

@@ -62,7 +62,7 @@ def test_vmap_is_tried_and_metrics_run_on_the_device(on_stand_in, monkeypatch):
     monkeypatch.setattr("tests.kernels.gpu.torch_cuda.Cuda.check", lambda _: None)  # the rules of `join`
     problem = of_arrays()
     with on_stand_in() as gpu:
-        gpu.cupy_allocator = lambda array: array
+        gpu.cupy_allocator = lambda size: None
         x = problem.start + np.array([[0.1], [-0.3]]) * np.arange(problem.d)
         metrics = (problem.loss_sums, problem.error_rate, lambda x: problem.judge(x, X, Y))
         expected = [metric(x) for metric in metrics]

@@ -120,6 +120,7 @@ def test_a_mean_is_averaged_on_a_side_stream_and_only_its_messages_cross(on_stan
             patch.undo()
             assert cuda.counts["side work"] > 0
             peers.close(average=False)
+        assert cuda.counts["freed pools"] == 1
     # A rank downloads its message and the reply for its range. It uploads all pieces of that range, and all replies.
     assert sum(downloads) == pytest.approx(message * (1 + 1 / RANKS), rel=0.15)
     assert sum(a.nbytes for a in uploads) == pytest.approx(2 * message, rel=0.15)

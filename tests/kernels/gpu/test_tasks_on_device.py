@@ -230,14 +230,15 @@ def test_a_parameter_has_the_same_alignment_in_every_training_pass(gpu, monkeypa
 
 @pytest.mark.mpi
 def test_ranks_return_a_diverged_run_and_resume_the_next_in_pieces(gpu, monkeypatch):
-    """Each rank has its own working folder, and so its own disk. It copies only the start of its one agent whole."""
+    """Each rank has its own working folder, and so its own disk."""
     monkeypatch.setattr("decentral.storage.npz.PIECE", 4096)
+    monkeypatch.setattr("decentral.kernels.devices.STAGED", 4 * 4096)
     with gpu(), warnings.catch_warnings(action="ignore"):
         assert wide_run(["algorithm.step_size=1e30"]).status == "diverged"
         wide_run(rounds=2)
         strict.largest.clear()
         assert wide_run(rounds=4, resume=True).status == "finished"
-        assert 0 < strict.largest["pageable copy"] <= 4 * 18_004
+        assert 0 < strict.largest["pageable copy"] <= 4 * 4096
 
 
 def test_a_task_starts_from_safetensors_and_resumes(any_gpu):
@@ -297,12 +298,24 @@ def test_a_step_copies_only_its_batch_and_cupy_allocates_from_pytorch(gpu):
     assert set(copied) == {(4, 5), (4,)}
 
 
-def test_a_full_gpu_is_a_memory_error(gpu):
-    def full(size, number):
-        raise torch.cuda.OutOfMemoryError("CUDA out of memory")
+@pytest.mark.parametrize("entry", ["run", "setup"])
+def test_the_script_gets_its_allocator_and_its_stream_back(gpu, monkeypatch, entry):
+    monkeypatch.setattr(torch_cuda.Cuda, "check", lambda _: None)  # The first probe of CuPy is on its own stream.
+    experiment = jobs.configured(graph="path:2", device="cuda:1", rounds=1)
+    with gpu() as now:
+        now.cuda.stream.cuda_stream = 7
+        before = now.cuda.cupy_allocator, now.cuda.cupy_stream
+        if entry == "run":
+            decentral.run(experiment)
+        else:
+            decentral.setup(experiment).close()
+        assert now.cuda.counts["allocations"] > 0
+        assert (now.cuda.cupy_allocator, now.cuda.cupy_stream) == before
 
-    with gpu(), pytest.MonkeyPatch.context() as patch:
-        patch.setattr(torch.cuda, "caching_allocator_alloc", full)
+
+def test_a_full_gpu_is_a_memory_error(gpu):
+    with gpu() as now:
+        now.cuda.is_full = True
         with pytest.raises(MemoryError, match="out of memory"):
             decentral.setup(jobs.configured(graph="path:2", device="cuda:1"))
 

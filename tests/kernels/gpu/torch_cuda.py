@@ -24,7 +24,7 @@ import pytest
 import torch
 
 from decentral import kernels
-from decentral.kernels import gpu
+from decentral.kernels import cupy_settings, gpu
 from tests.kernels.gpu import cuda_tensors, strict
 
 GPU = 1
@@ -32,8 +32,8 @@ DEVICE = torch.device("cuda", GPU)
 SIDE_STREAM = -1
 
 
-def _from_own_pool(array):
-    return array
+def from_own_pool(size):
+    """CuPy's own allocator."""
 
 
 @contextmanager
@@ -76,13 +76,20 @@ class Stream:
         return Event()
 
 
+class Storage:
+    device = DEVICE
+
+    def data_ptr(self):
+        return id(self)
+
+
 @dataclass
 class Cuda:
     """The module `torch.cuda`.
 
     Attributes:
         current, stream: PyTorch's current device, and its current stream on the model's GPU.
-        allocated: The pointers that CuPy has got from PyTorch and not returned.
+        allocated: The storages that CuPy has got from PyTorch and still holds.
         counts: The "allocations", and all "work" of CuPy, which is launches and copies to the device.
             What a `SideStream` does is "side work" and "side waits".
         on_work: Is called for each piece of that work.
@@ -91,7 +98,8 @@ class Cuda:
     cupy: strict.Cupy
     current: int = 0
     stream: Stream = field(default_factory=lambda: Stream(0))
-    allocated: set[int] = field(default_factory=set)
+    allocated: weakref.WeakSet = field(default_factory=weakref.WeakSet)
+    is_full: bool = False
     counts: Counter = field(default_factory=Counter)
     on_work: object = None
     cupy_stream: int = 0
@@ -104,19 +112,19 @@ class Cuda:
         assert number == GPU
         return self.stream
 
-    def caching_allocator_alloc(self, size, device):
-        assert device == GPU
+    def storage(self, size, device):
+        """`torch.UntypedStorage`, while CuPy allocates."""
+        assert (device, self.current) == ("cuda", GPU)
+        if self.is_full:
+            raise torch.OutOfMemoryError("CUDA out of memory")
         self.counts["allocations"] += 1
-        self.allocated.add(pointer := self.counts["allocations"])
-        return pointer
-
-    def caching_allocator_delete(self, pointer):
-        self.allocated.remove(pointer)
+        self.allocated.add(storage := Storage())
+        return storage
 
     def check(self):
         assert self.cupy.used == GPU, "CuPy works on another GPU than the model's"
         if self.cupy_stream == SIDE_STREAM:
-            assert self.cupy_allocator is _from_own_pool, "the side stream takes memory that PyTorch's may still use"
+            assert self.cupy_allocator is from_own_pool, "the side stream takes memory that PyTorch's may still use"
             return
         assert self.cupy_stream == self.stream.cuda_stream, "CuPy works on another stream than PyTorch"
         assert self.cupy_allocator is not None, "CuPy allocates from its own pool"
@@ -184,20 +192,20 @@ def configured(cuda):
         for number, seed in before.items():
             seeds[number] = seed
 
-    cuda.cupy_allocator = lambda array: array
-    cuda.cupy.cuda.set_allocator = partial(setattr, cuda, "cupy_allocator")
+    cuda.cupy_allocator = from_own_pool
     attributes = {
         "set_device": lambda device: setattr(cuda, "current", device.index),
         "current_stream": cuda.current_stream,
-        "caching_allocator_alloc": cuda.caching_allocator_alloc,
-        "caching_allocator_delete": cuda.caching_allocator_delete,
         "default_generators": [SimpleNamespace(manual_seed=partial(seeds.__setitem__, number)) for number in (0, 1)],
     }
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(torch.random, "fork_rng", fork)
         for name, value in attributes.items():
             patch.setattr(torch.cuda, name, value)
-        yield seeds
+        try:
+            yield seeds
+        finally:
+            cupy_settings.restore()
 
 
 def _unowned_memory(address, nbytes, owner, number):
@@ -218,12 +226,13 @@ def _connect(cupy, monkeypatch):
         context.id, context.use = cupy.used, lambda: setattr(cupy, "used", number)
         return context
 
-    def allocator(malloc, free):
-        def allocate(array):
-            weakref.finalize(array.host, free, malloc(array.nbytes, cupy.used), cupy.used).atexit = False
-            return array
-
-        return SimpleNamespace(malloc=allocate)
+    def allocated(shape, dtype, order="C"):
+        cuda.check()
+        array = empty(shape, dtype, order)
+        with setting(torch, "UntypedStorage", cuda.storage):
+            memory = cuda.cupy_allocator(array.nbytes)
+        weakref.finalize(array.host, id, memory).atexit = False  # The array keeps its memory.
+        return array
 
     def exported(tensor):
         if not tensor.is_cuda:
@@ -255,14 +264,16 @@ def _connect(cupy, monkeypatch):
 
     synchronize = cupy.cuda.get_current_stream().synchronize
     cupy.cuda.get_current_stream = current_stream
-    cupy.cuda.Device, cupy.cuda.PythonFunctionAllocator = device, allocator
+    cupy.cuda.Device = device
     cupy.cuda.Stream = lambda non_blocking, priority: Reusable(cuda, "cupy_stream", SIDE_STREAM)
     cupy.cuda.Stream.from_external = lambda stream: Reusable(cuda, "cupy_stream", stream.cuda_stream)
-    cupy.get_default_memory_pool = lambda: SimpleNamespace(malloc=_from_own_pool)
+    cupy.cuda.MemoryPool = lambda: SimpleNamespace(
+        malloc=from_own_pool, free_all_blocks=lambda: cuda.counts.update(["freed pools"])
+    )
     cupy.cuda.UnownedMemory, cupy.cuda.MemoryPointer = _unowned_memory, lambda memory, offset: (memory, offset)
     cupy.ndarray = in_memory
     cupy.cuda.using_allocator = lambda allocate: setting(cuda, "cupy_allocator", allocate)
-    cupy.empty = lambda shape, dtype: cuda.check() or cuda.cupy_allocator(empty(shape, dtype))
+    cupy.empty = allocated
     cupy.from_dlpack = exported
     checked(strict, "work", cuda.work)
     checked(cupy, "zeros", cuda.work)
