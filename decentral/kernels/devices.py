@@ -168,6 +168,29 @@ class Flags(Enum):
     RECEIVED = auto()  # The row is invalid.
 
 
+class Outgoing:
+    """Messages on their way to pinned memory. If a kernel has flagged an error before them, zeros replace them."""
+
+    def __init__(self, messages: Array, flags: Array, copied: Any):
+        self.messages = messages
+        self._flags = flags
+        self._copied = copied
+        self._has_arrived = False
+
+    @property
+    def is_complete(self) -> bool:
+        if not self._has_arrived and self._copied.done:
+            if self._flags.any():
+                self.messages[...] = 0
+            self._has_arrived = True
+        return self._has_arrived
+
+    def has_failed(self) -> bool:
+        """Wait for the copy, and return whether a kernel had flagged an error. `Device.fetch` then raises it."""
+        self._copied.synchronize()
+        return bool(self._flags.any())
+
+
 class Device:
     """One GPU. It copies arrays in both directions, and has a method for each operation of `self_check.operations`.
 
@@ -260,6 +283,12 @@ class Device:
     def start_fetch(self, a: Array) -> Array:
         """Return a copy in pinned memory, which is complete once the current stream has done its work up to here."""
         return _to_pinned(a)
+
+    def start_sending(self, messages: Array) -> Outgoing:
+        """Like `start_fetch`, for messages that another thread sends once they have arrived."""
+        flags = [*self._refused.values(), *self._damaged.values()]
+        host_flags = _to_pinned(np.concatenate(flags)) if flags else np.zeros(0)
+        return Outgoing(_to_pinned(messages), host_flags, gpu.cupy().cuda.get_current_stream().record())
 
     def buffer(self, nbytes: int, here: bool) -> Array:
         """Allocate a buffer for MPI, on the device if `here` is set, and otherwise in pinned host memory."""

@@ -82,20 +82,27 @@ def plain_correct_all(numbers: Numbers, *arrays: Array) -> None:
         plain_correct(g, x, dual, moment, raw, *numbers)
 
 
-def plain_gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
-    """Compute (4) for each block: out = min(a · mean of √second, b · √raw), as float32 of shape (blocks,)."""
-    out[...] = np.minimum(a * _block_means(np.sqrt(second)), b * np.sqrt(raw))
+def plain_gain(second: Array, raw: Array, out: Array, sizes: Array | None, a: float, b: float) -> None:
+    """Compute (4) for each block: out = min(a · mean of √second, b · √raw), as float32 of shape (blocks,).
+
+    `sizes` has the number of entries of each block as int32, if blocks are padded with zeros.
+    """
+    out[...] = np.minimum(a * _block_means(np.sqrt(second), sizes), b * np.sqrt(raw))
 
 
 correct = kernels.fused(kernels.training_of, "correct", plain_correct)
 gain = kernels.fused(kernels.training_of, "gain", plain_gain)
 
 
-def _block_means(v: Array) -> Array:
+def _block_means(v: Array, sizes: Array | None = None) -> Array:
     xp = kernels.namespace(v)
     starts = xp.arange(0, len(v), BLOCK)
-    sums = np.add.reduceat(v, starts) if xp is np else _warp_sums(v, len(starts))
-    return sums / np.minimum(BLOCK, len(v) - starts).astype(v.dtype)
+    if sizes is None:
+        sizes = np.minimum(BLOCK, len(v) - starts)
+    if xp is not np:
+        return _warp_sums(v, len(starts)) / sizes.astype(v.dtype)
+    bounds = np.column_stack([starts, starts + sizes]).reshape(-1)
+    return np.add.reduceat(v, bounds[bounds < len(v)])[::2] / sizes.astype(v.dtype)
 
 
 def _warp_sums(v: Array, blocks: int) -> Array:

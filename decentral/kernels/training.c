@@ -44,6 +44,7 @@ typedef struct {
 typedef struct {
     const void *second, *raw;
     float *out;
+    const int32_t *sizes;
     double a, b;
 } Gain;
 
@@ -155,11 +156,12 @@ FUNCTION(correct) {
 FUNCTION(gain) {
     const void *second, *raw;
     float *out;
+    const int32_t *sizes;
     double a, b;
     int64_t n = ANY, blocks = ANY;
-    TAKE(IN(second, &n), IN(raw, &blocks), ARGUMENT('f', WRITTEN, out, &blocks), IN(a), IN(b));
+    TAKE(IN(second, &n), IN(raw, &blocks), ARGUMENT('f', WRITTEN, out, &blocks), ARGUMENT('i', OPTIONAL, sizes, &blocks), IN(a), IN(b));
     NEED(blocks == ceil_div(n, BLOCK), "raw and out must have one entry per block");
-    Gain job = {second, raw, out, a, b};
+    Gain job = {second, raw, out, sizes, a, b};
     run(1, 1, n, OF_REAL(gain), &job);
     return done(call, none());
 }
@@ -306,7 +308,8 @@ CLONES static void NAME(gain)(void *context, const Part *part) {
     const Gain *job = context;
     const REAL *second = job->second, *raw = job->raw;
     for (int64_t start = part->begin; start < part->end; start += BLOCK) {
-        const int size = block_size(part, start);
+        int size = block_size(part, start);
+        if (job->sizes && 0 < job->sizes[start / BLOCK] && job->sizes[start / BLOCK] < size) size = job->sizes[start / BLOCK];
         REAL roots[BLOCK] __attribute__((aligned(64)));
         for (int64_t i = 0; i < size; i++) roots[i] = SQRT(second[start + i]);
         const REAL mean = (REAL)job->a * NAME(block_mean)(roots, size), limit = (REAL)job->b * SQRT(raw[start / BLOCK]);

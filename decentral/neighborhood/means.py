@@ -1,6 +1,7 @@
 """Means over all agents, as a server would compute them. They use no edges."""
 
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Any
@@ -159,6 +160,16 @@ class Means(Traffic):
         self.begun += 1
         self._hand_over()
         return lambda: unpack(wait())
+
+    def sending_ahead(self) -> AbstractContextManager[None]:
+        """Return a context in which `start_by_ranges` does not wait for a GPU. It needs one agent on each rank.
+
+        A message that the device refuses is replaced by zeros, and `check_sent` raises the error.
+        """
+        return nullcontext()
+
+    def check_sent(self) -> None:
+        """Wait until the device has written the messages of `sending_ahead`, and raise the errors of `fetch`."""
 
     def _queue_ranges(self, messages: Array, reduce: Callable[[Array], Array]) -> Pending:
         """Begin `start_by_ranges` for one field of bytes."""

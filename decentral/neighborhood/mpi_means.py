@@ -7,6 +7,7 @@ background thread starts cannot promise.
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -18,7 +19,7 @@ from decentral.state import Array
 from decentral.transport import overhead
 from decentral.transport.collectives import as_bytes
 from decentral.transport.endpoint import Endpoint
-from decentral.transport.fragments import Parcel
+from decentral.transport.fragments import Condition, Parcel
 from decentral.transport.mpi import in_flight
 from decentral.transport.tags import Tag
 
@@ -52,6 +53,7 @@ class AllToAll:
     under_way = True  # It leaves `in_flight` when it is complete.
     rows_tag: int = Tag.MEAN_ROWS
     sums_tag: int = Tag.MEAN_SUMS
+    _ready: Condition | None = None  # If set, this rank's rows exist only once it is complete.
 
     def __init__(self, endpoint: Endpoint, senders: Senders):
         self.endpoint = endpoint
@@ -76,29 +78,35 @@ class AllToAll:
     def _buffer(self, rows: int, columns: int, dtype: Any) -> Array:
         return np.empty((rows, columns), dtype)
 
-    def _exchange_rows(self, outgoing: list[Array]) -> Array:
-        """Send each rank its entry of `outgoing`, and return the array into which the rows of all ranks arrive."""
+    def _exchange_rows(self, outgoing: list[Array]) -> tuple[Array, Array]:
+        """Send each rank its entry of `outgoing`. Return the array into which their rows arrive, and the place of this rank's."""
         counts = self._senders.counts
         own = outgoing[self._own]
         rows = self._buffer(counts.sum(), own.shape[1], own.dtype)
         incoming = np.split(rows, np.cumsum(counts)[:-1])
-        incoming[self._own][...] = own
+        send = partial(self.endpoint.courier.send, ready=self._ready)
         for rank in self._others:
             self._queue(self.endpoint.courier.receive, rank, incoming[rank], self.rows_tag)
-            self._queue(self.endpoint.courier.send, rank, outgoing[rank], self.rows_tag)
+            self._queue(send, rank, outgoing[rank], self.rows_tag)
             self._senders.count_bytes(outgoing[rank].nbytes)
-        return rows
+        return rows, incoming[self._own]
 
     def _reduce_and_share(self, outgoing: list[Array], results: list[Array], reduce: Callable[[Array], Array]) -> None:
         """Exchange `outgoing`, `reduce` the rows that arrive, and fill `results` with the result of each rank."""
-        rows = self._exchange_rows(outgoing)
-        first_stage = list(self._parcels)
+        rows, own_rows = self._exchange_rows(outgoing)
+        first_stage: list[Condition] = list(self._parcels)
+        if self._ready is None:
+            own_rows[...] = outgoing[self._own]
+        else:
+            first_stage.append(self._ready)
         for rank in self._others:
             self._queue(self.endpoint.courier.receive, rank, results[rank], self.sums_tag)
         own = results[self._own]
         self._senders.count_bytes(own.nbytes * len(self._others))
 
         def second_stage() -> None:
+            if self._ready is not None:
+                own_rows[...] = outgoing[self._own]
             with np.errstate(over="ignore", invalid="ignore"):  # The method notices a sum that is not finite.
                 own[...] = reduce(rows[self._senders.order])
             for rank in self._others:
@@ -119,7 +127,8 @@ class AllGather(AllToAll):
 
     def __init__(self, endpoint: Endpoint, senders: Senders, rows: Array):
         super().__init__(endpoint, senders)
-        self._rows = self._exchange_rows([rows] * endpoint.ranks)
+        self._rows, own_rows = self._exchange_rows([rows] * endpoint.ranks)
+        own_rows[...] = rows
 
     def batches(self, size: int) -> Iterator[Array]:
         """Wait for the rows, and yield `size` of them at a time, in agent order."""
@@ -194,7 +203,8 @@ class ColumnMean(AllToAll):
 class RangesOfAgents(AllToAll):
     """The transfer of `Neighborhood.start_by_ranges`. `messages` has the shape (n, ranges, bytes), and is on the host.
 
-    If the results go to a `device`, they arrive in pinned memory.
+    If the results go to a `device`, they arrive in pinned memory. With one agent on each rank, `messages` may be
+    read only once it is `ready`.
     """
 
     def __init__(
@@ -205,8 +215,10 @@ class RangesOfAgents(AllToAll):
         messages: Array,
         reduce: Callable[[Array], Array],
         device: Device | None = None,
+        ready: Condition | None = None,
     ):
         super().__init__(endpoint, senders)
+        self._ready = ready
         self._hood = hood
         self._device = device
         self.rows_tag = Tag.FIRST_OF_RANGES + 2 * (endpoint.serial % 500)

@@ -3,6 +3,7 @@
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -25,7 +26,7 @@ from decentral.transport.thread_gpu import thread_gpu
 if TYPE_CHECKING:
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
-    from decentral.kernels.devices import Device
+    from decentral.kernels.devices import Device, Outgoing
     from decentral.neighborhood.message import Message
 
 DECODED = 1 << 23
@@ -56,6 +57,8 @@ class MPINeighborhood(Neighborhood):
 
     transport = "persistent sends and receives"
     _side_stream: SideStream | None = None
+    _sends_ahead = False
+    _last_outgoing: Outgoing | None = None
 
     def __init__(
         self,
@@ -217,9 +220,27 @@ class MPINeighborhood(Neighborhood):
         if self._side_stream is None:
             self._side_stream = SideStream(device)
             thread_gpu.require(device)
-        on_host = self.take(messages)  # After this wait, the side stream may use all that the device has computed.
-        transfer = start(on_host, partial(self._side_stream.apply, reduce), device)
+        # Once the messages are on the host, the side stream may use all that the device has computed before.
+        reduce = partial(self._side_stream.apply, reduce)
+        if self._sends_ahead:
+            self._last_outgoing = device.start_sending(messages)
+            transfer = start(self._last_outgoing.messages, reduce, device, self._last_outgoing)
+        else:
+            transfer = start(self.take(messages), reduce, device)
         return lambda: device.give(transfer.result())
+
+    @contextmanager
+    def sending_ahead(self) -> Iterator[None]:
+        self._sends_ahead = True
+        try:
+            yield
+        finally:
+            self._sends_ahead = False
+
+    def check_sent(self) -> None:
+        outgoing, self._last_outgoing = self._last_outgoing, None
+        if outgoing is not None and outgoing.has_failed():
+            self.fetch()
 
     def _payload_batches(self, message: Message) -> Iterator[Array]:
         """All-gather as many rows at a time as decode to `DECODED` bytes, or one. This call is COLLECTIVE."""

@@ -48,6 +48,29 @@ def record_event(number: int) -> cuda.Event:
     return cuda.current_stream(number).record_event()  # type: ignore[no-any-return,no-untyped-call]
 
 
+def is_capturing() -> bool:
+    """Return whether the work on the current stream goes into a CUDA graph."""
+    return cuda.is_current_stream_capturing()
+
+
+class Download:
+    """A copy of a tensor on the host. From a GPU it travels in pinned memory, and only `result` waits for it."""
+
+    def __init__(self, t: Tensor):
+        self._copy = t.to("cpu", non_blocking=t.is_cuda)
+        self._done = record_event(t.device.index) if t.is_cuda else None
+
+    @property
+    def has_arrived(self) -> bool:
+        return self._done is None or self._done.query()  # type: ignore[no-untyped-call]
+
+    def result(self) -> Tensor:
+        if self._done is not None:
+            self._done.synchronize()
+            self._done = None
+        return self._copy
+
+
 def keep_for_current_stream(t: Tensor) -> None:
     """Keep PyTorch from reusing a freed tensor's memory before the current stream has finished its work on it."""
     if t.is_cuda:

@@ -23,7 +23,7 @@ FINGERPRINT_WORDS = 1 << 17
 
 Order = tuple[int, ...] | None
 """This permutation of a tensor's dimensions defines how its entries are numbered. None means row-major order."""
-_pointer = getattr(torch.Tensor, "const_data_ptr", torch.Tensor.data_ptr)
+pointer = getattr(torch.Tensor, "const_data_ptr", torch.Tensor.data_ptr)
 
 
 @cache
@@ -67,13 +67,13 @@ def as_array(t: torch.Tensor) -> Array:
         return t.numpy()  # type: ignore[no-any-return]
     cupy, storage, size = gpu.cupy(), t.untyped_storage(), t.element_size()
     memory = cupy.cuda.UnownedMemory(storage.data_ptr(), storage.nbytes(), storage, t.device.index)
-    pointer = cupy.cuda.MemoryPointer(memory, size * t.storage_offset())
+    start = cupy.cuda.MemoryPointer(memory, size * t.storage_offset())
     strides = tuple([size * stride for stride in t.stride()])
-    return cupy.ndarray(tuple(t.shape), _numpy_type(t.dtype), pointer, strides)  # type: ignore[no-any-return]
+    return cupy.ndarray(tuple(t.shape), numpy_type(t.dtype), start, strides)  # type: ignore[no-any-return]
 
 
 @cache
-def _numpy_type(dtype: torch.dtype) -> np.dtype:
+def numpy_type(dtype: torch.dtype) -> np.dtype:
     return np.dtype(str(dtype).removeprefix("torch."))
 
 
@@ -84,7 +84,7 @@ def local(t: torch.Tensor) -> torch.Tensor:
 
 def address(t: torch.Tensor) -> int:
     """Return the memory address of the local shard. Unlike `data_ptr`, this does not make a lazy clone copy its data."""
-    return int(_pointer(local(t)))
+    return int(pointer(local(t)))
 
 
 def real(t: torch.Tensor) -> torch.Tensor:
@@ -107,18 +107,18 @@ def distinct(parameters: dict[str, torch.Tensor]) -> dict[str, torch.Tensor]:
 def overlapping(tensors: Iterable[torch.Tensor | None]) -> set[int]:
     """Return the ids of the dense tensors that share memory with another one, or that are expanded."""
     found: set[int] = set()
-    extents = []
-    for whole in tensors:
-        if whole is None or whole.layout != torch.strided:
-            continue
-        t = local(whole)
-        extent = t.numel()
-        if not t.is_contiguous():
+    dense = [t for t in tensors if t is not None and t.layout == torch.strided]
+    shards = [getattr(t, "_local_tensor", t) for t in dense]
+    lengths = [t.nbytes for t in shards]
+    for k, is_contiguous in enumerate(map(torch.Tensor.is_contiguous, shards)):
+        if not is_contiguous:
+            t = shards[k]
             extent = 1 + sum((size - 1) * stride for size, stride in zip(t.shape, t.stride(), strict=True))
-        if extent < t.numel():
-            found.add(id(whole))
-        if extent:
-            extents.append((t.data_ptr(), t.data_ptr() + extent * t.element_size(), id(whole)))
+            lengths[k] = extent * t.element_size()
+            if extent < t.numel():
+                found.add(id(dense[k]))
+    places = zip(map(torch.Tensor.data_ptr, shards), lengths, map(id, dense), strict=True)
+    extents = [(begin, begin + length, key) for begin, length, key in places if length]
     farthest = farthest_end = 0
     for begin, end, key in sorted(extents):
         if begin < farthest_end:
@@ -149,7 +149,7 @@ def flat(
         return None
     if order is not None:
         t = t.permute(order)
-    if not t.is_contiguous() or _pointer(t) % t.element_size():  # A tensor of a safetensors file may be unaligned.
+    if not t.is_contiguous() or pointer(t) % t.element_size():  # A tensor of a safetensors file may be unaligned.
         return None
     return t.view(-1)
 

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 from decentral.state import Array
 from decentral.transport.progress import progress, rest
@@ -30,6 +30,13 @@ def split(message: Array, fragmented: bool) -> list[Array]:
     return [message[at : at + size] for at in range(0, max(len(message), 1), size)]
 
 
+class Condition(Protocol):
+    """Something that a message or a stage waits for."""
+
+    @property
+    def is_complete(self) -> bool: ...
+
+
 class Lane:
     """The parts that travel in one direction between this rank and another, in order.
 
@@ -37,7 +44,7 @@ class Lane:
         window: The largest number of parts that are posted to MPI at a time.
         added: The number of parts so far.
         done: How many of them are complete.
-        waiting: Each part that is not posted yet, with the call that makes its request, and its tag.
+        waiting: Each part that is not posted yet, with the call that makes its request, its tag, and what it waits for.
     """
 
     def __init__(self, rank: int):
@@ -45,19 +52,24 @@ class Lane:
         self.window = POSTED
         self.added = 0
         self.done = 0
-        self.waiting: deque[tuple[Callable[..., Any], Array, int]] = deque()
+        self.waiting: deque[tuple[Callable[..., Any], Array, int, Condition | None]] = deque()
         self.posted: deque[Any] = deque()  # A request keeps its buffer alive.
 
-    def add(self, make_request: Callable[..., Any], parts: list[Array], tag: int) -> Parcel:
+    def add(
+        self, make_request: Callable[..., Any], parts: list[Array], tag: int, ready: Condition | None = None
+    ) -> Parcel:
         """Queue byte arrays. `make_request` is a communicator's `Send_init`, `Ssend_init` or `Recv_init`."""
         self.added += len(parts)
-        self.waiting.extend([(make_request, part, tag) for part in parts])
+        self.waiting.extend([(make_request, part, tag, ready) for part in parts])
         return Parcel(self, self.added)
 
     def post(self) -> None:
         """Pass as many parts to MPI as the window allows."""
         while self.waiting and len(self.posted) < self.window:
-            make_request, part, tag = self.waiting.popleft()
+            make_request, part, tag, ready = self.waiting[0]
+            if ready is not None and not ready.is_complete:
+                return
+            self.waiting.popleft()
             # Open MPI ends the job if a send that is not persistent fails after its receiver has died.
             self.posted.append(make_request(part, self.rank, tag))
             self.posted[-1].Start()
@@ -97,7 +109,7 @@ class Courier:
         self.comm = comm
         self.sleeps = False  # whether a long wait leaves the core to other processes
         self._lanes: dict[tuple[int, str, int], Lane] = {}
-        self._stages: deque[tuple[Sequence[Parcel], Callable[[], None]]] = deque()  # the arguments of `after`
+        self._stages: deque[tuple[Sequence[Condition], Callable[[], None]]] = deque()  # the arguments of `after`
         self._requests: dict[int, Any] = {}  # those of `follow` that are not complete, by their id
         self._lock = threading.Lock()
         self._error: Exception | None = None
@@ -106,14 +118,22 @@ class Courier:
         """Queue the receiving of a byte array from one of `peers` ranks."""
         return self._lane(rank, "receive", peers, tag).add(self.comm.Recv_init, split(buffer, fragmented), tag)
 
-    def send(self, rank: int, message: Array, fragmented: bool, peers: int, tag: int = Tag.LONG_MESSAGE) -> Parcel:
-        """Queue the sending of a byte array, like `receive`. The caller must not change it until it is complete."""
+    def send(
+        self,
+        rank: int,
+        message: Array,
+        fragmented: bool,
+        peers: int,
+        tag: int = Tag.LONG_MESSAGE,
+        ready: Condition | None = None,
+    ) -> Parcel:
+        """Queue the sending of a byte array, like `receive`. It is read once it is `ready`, and must not change until it is complete."""
         lane = self._lane(rank, "send", peers, tag)
         parts = split(message, fragmented)
         if len(parts) > lane.window:
             # The rest waits until the receiver has a buffer for it, because MPI would otherwise keep a second copy.
-            lane.add(self.comm.Ssend_init, [parts.pop(0)], tag)
-        return lane.add(self.comm.Send_init, parts, tag)
+            lane.add(self.comm.Ssend_init, [parts.pop(0)], tag, ready)
+        return lane.add(self.comm.Send_init, parts, tag, ready)
 
     def _lane(self, rank: int, direction: str, peers: int, tag: int) -> Lane:
         key = rank, direction, tag
@@ -127,7 +147,7 @@ class Courier:
         for request in requests:
             self._requests[id(request)] = request
 
-    def after(self, parcels: Sequence[Parcel], stage: Callable[[], None]) -> None:
+    def after(self, parcels: Sequence[Condition], stage: Callable[[], None]) -> None:
         """Call `stage`, which may queue messages, after these parcels and all earlier stages. Any thread may call it."""
         self._stages.append((parcels, stage))
 

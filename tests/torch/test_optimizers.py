@@ -53,6 +53,9 @@ def test_scalars_are_copied_twice_a_step_and_give_the_bits_of_single_reads(algor
     together, counts = train_fused_adam(algorithm)
     assert set(counts) <= {1, 2}
     monkeypatch.setattr("decentral.torch.loop.optimizer.optimizers.Scalars.read", lambda _, value: float(value))
+    monkeypatch.setattr(
+        "decentral.torch.loop.optimizer.optimizers.Scalars.read_many", lambda _, values: list(map(float, values))
+    )
     singly, _ = train_fused_adam(algorithm)
     assert torch.equal(together, singly)
 
@@ -67,11 +70,11 @@ def test_the_moments_follow_a_step_count_that_is_replaced_or_overwritten():
     handle.read_groups()
     optimizer.step()
     first = deepcopy(optimizer.state_dict())
-    assert handle.moments(p).carry == 1 - 0.5
+    assert handle.moments([p])[0].carry == 1 - 0.5
     optimizer.state[p]["step"].fill_(3)
-    assert handle.moments(p).carry == 1 - 0.5**3
+    assert handle.moments([p])[0].carry == 1 - 0.5**3
     optimizer.load_state_dict(first)
-    assert handle.moments(p).carry == 1 - 0.5
+    assert handle.moments([p])[0].carry == 1 - 0.5
 
 
 def fit_with_muon(algorithm, **settings):
@@ -156,7 +159,7 @@ def test_the_gain_of_muon_follows_the_length_of_its_step(adjustment, shape):
     model[0].grad = batch(0, shape)
     muon.step()
     handle = SimpleNamespace(optimizer=muon, group_of=lambda _: muon.param_groups[0])
-    moments = MuonRule().moments(handle, model[0])
+    moments = MuonRule().moments(handle, [model[0]])[0]
     assert 0.68 < moments.scale * model[0].square().mean().sqrt() < 1.2
 
 

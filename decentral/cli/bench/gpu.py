@@ -55,7 +55,7 @@ def bodies(device: Device, n: int, bits: int) -> Iterator[tuple[str, Body]]:
     raw, gains = device.give(np.ones(blocks, real)), device.give(np.full((3, blocks), 1e-3, real))
     dual, moment = device.namespace.zeros((2, n), real)
     yield "primal-dual: correct", partial(device.correct, y[0], x[0], dual, moment, raw, 0.9, 0.99, 1.0, 0.5, 1.0, 0.0)
-    yield "primal-dual: gain", partial(device.gain, np.abs(x[0]), raw, device.empty((blocks,), real), 1.0, 1.0)
+    yield "primal-dual: gain", partial(device.gain, np.abs(x[0]), raw, device.empty((blocks,), real), None, 1.0, 1.0)
     written = dual[None], moment[None], y
     yield "primal-dual: pull", partial(device.inner_pull, known, gains, *sums, None, *written, 0.0, False, None, 0, n)
 

@@ -72,9 +72,11 @@ KERNEL primal_dual_correct_all(const Corrected<Real> *table, i64 count, Real bet
 }
 
 /* One warp per block. */
-template <typename Real> KERNEL primal_dual_gain(const Real *second, const Real *raw, float *out, i64 n, Real a, Real b) {
+template <typename Real>
+KERNEL primal_dual_gain(const Real *second, const Real *raw, float *out, const int *sizes, i64 n, Real a, Real b) {
     const i64 block = (i64)blockIdx.x * WARPS + warp_of();
     if (block * BLOCK >= n) return;
+    if (sizes) n = least(n, block * BLOCK + sizes[block]);
     Real roots = 0;
 #pragma unroll
     for (int r = 0; r < PER_LANE; r++) {

@@ -1,5 +1,7 @@
 """The passes of the primal-dual methods over the parameters."""
 
+from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -36,17 +38,27 @@ def correct(
 def correct_all(numbers: Numbers, *arrays: Array) -> None:
     """See `primal_dual.correct_all`. The kernel finds the arrays in a table with a struct `Corrected` for each tensor."""
     dtype = arrays[0].dtype
+    places = tuple([None if a is None else (a.data.ptr, a.shape, a.strides, a.dtype) for a in arrays])
+    table, blocks = _table_of_corrected(places, gpu.cupy().asarray)
+    name = f"primal_dual_correct_all<{REALS[dtype.char]}>"
+    gpu.launch(name, ceil_div(blocks, WARPS), table, np.int64(len(table)), *_constants_of_correct(numbers, dtype))
+
+
+@lru_cache(maxsize=32)
+def _table_of_corrected(places: tuple[Any, ...], upload: Callable[[Any], Array]) -> tuple[Array, int]:
+    """Return the table on the device, and the number of blocks. `places` has each array's address, shape, strides and type."""
+    dtype = places[0][-1]
     rows = []
     end = 0
-    for g, x, dual, moment, raw in by_tensor(arrays):
-        n, blocks = check_vectors(g=g, x=x, dual=dual, moment=moment)
-        check_array("raw", raw, dtype.char, blocks)
-        require(g.dtype == dtype, "all tensors must have one type")
+    for of_tensor in by_tensor(places):
+        n = of_tensor[0][1][0]
+        blocks = ceil_div(n, BLOCK)
+        for place, size in zip(of_tensor, (n, n, n, n, blocks), strict=True):
+            is_vector = place is None or place[1:] == ((size,), (dtype.itemsize,), dtype)
+            require(is_vector, "give contiguous vectors of one type, and one entry of raw for each block")
         end += blocks
-        rows.append([0 if a is None else a.data.ptr for a in (g, x, dual, moment, raw)] + [n, end])
-    table = gpu.cupy().asarray(np.array(rows, np.uint64))
-    name = f"primal_dual_correct_all<{REALS[dtype.char]}>"
-    gpu.launch(name, ceil_div(end, WARPS), table, np.int64(len(rows)), *_constants_of_correct(numbers, dtype))
+        rows.append([0 if place is None else place[0] for place in of_tensor] + [n, end])
+    return upload(np.array(rows, np.uint64)), end
 
 
 def _constants_of_correct(numbers: Numbers, dtype: Any) -> list[Any]:
@@ -57,11 +69,13 @@ def _constants_of_correct(numbers: Numbers, dtype: Any) -> list[Any]:
     return list(map(dtype.type, (beta1, 1 - beta1, beta2, 1 - beta2, shift, *rest)))
 
 
-def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
+def gain(second: Array, raw: Array, out: Array, sizes: Array | None, a: float, b: float) -> None:
     """See `primal_dual.gain`."""
     n, blocks = check_vectors(second=second)
     check_array("raw", raw, second.dtype.char, blocks)
     check_array("out", out, "f", blocks)
+    if sizes is not None:
+        check_array("sizes", sizes, "i", blocks)
     numbers = map(second.dtype.type, (a, b))
     gpu.launch(
         f"primal_dual_gain<{REALS[second.dtype.char]}>",
@@ -69,6 +83,7 @@ def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
         second,
         raw,
         out,
+        sizes,
         np.int64(n),
         *numbers,
     )

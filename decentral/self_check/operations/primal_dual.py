@@ -33,7 +33,10 @@ def _correct_all_calls(rng: Generator, real: str) -> Calls:
 
 def _gain_calls(rng: Generator, real: str) -> Calls:
     for a in 0.1, 10.0:  # each side of the minimum
-        yield _piece(rng, real, 1)[0] ** 2, _per_block(rng, real), _per_block(rng, "f"), a, 1.1
+        yield _piece(rng, real, 1)[0] ** 2, _per_block(rng, real), _per_block(rng, "f"), None, a, 1.1
+    padded = _piece(rng, real, 1)[0] ** 2
+    padded[5:BLOCK] = 0
+    yield padded, _per_block(rng, real), _per_block(rng, "f"), np.array([5, SHORT - BLOCK], np.int32), 0.1, 1.1
 
 
 def _inner_step_calls(rng: Generator, real: str) -> Calls:

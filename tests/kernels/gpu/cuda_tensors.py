@@ -17,6 +17,7 @@ import torch._dynamo  # It keeps references to PyTorch's functions, so it must n
 from torch.utils._python_dispatch import TorchDispatchMode
 
 import decentral.torch.loop.model.overlap  # noqa: F401  The same holds for this module.
+from tests.kernels.gpu import strict
 
 CPU = torch.device("cpu")
 UNDECIDED = None
@@ -74,6 +75,8 @@ def _to(tensor, *arguments, device=None, dtype=None, copy=False, **options):
     if target == source:
         return _plain_to(tensor, dtype=dtype, copy=copy, **options)
     moved = set_label(_plain_to(tensor, dtype=dtype, copy=True, **options), target)
+    if options.get("non_blocking") and target == CPU:
+        strict.waiting.append((host_array(moved), host_array(moved).copy()))
     if moved.grad_fn is not None:
         moved.grad_fn.register_hook(lambda gradients, _: (gradients[0].to(source),))
     return moved

@@ -39,7 +39,7 @@ def arguments(name, n, dtype, *, moment=True, sign=1.0, decay=0.1):
             "sign": sign,
             "decay": decay,
         }
-    return {"second": g * g, "raw": raw, "out": np.full(blocks, np.nan, np.float32), "a": 0.5, "b": 0.6}
+    return {"second": g * g, "raw": raw, "out": np.full(blocks, np.nan, np.float32), "sizes": None, "a": 0.5, "b": 0.6}
 
 
 def runner(give=np.array, take=np.asarray):

@@ -252,6 +252,40 @@ def synchronize():
         refuse("pinned memory changed before its copy to the device was waited for")
 
 
+class Event:
+    """An event of CuPy or PyTorch. The copies to the CPU that were begun before it arrive at its second query, or a wait."""
+
+    on_wait = None
+    """If set, it is called at each wait with the result that `clock` had when the event was recorded."""
+    clock = None
+
+    def __init__(self):
+        self.copies, self.asked = waiting[:], False
+        self.time = Event.clock and Event.clock()
+        for out, _ in self.copies:
+            out.reshape(-1).view("u1")[:] = 0xFF
+
+    def query(self):
+        done, self.asked = self.asked, True
+        if done:
+            self._deliver()
+        return done
+
+    done = property(query)
+
+    def synchronize(self):
+        if Event.on_wait:
+            Event.on_wait(self.time)
+        self.asked = True
+        self._deliver()
+
+    def _deliver(self):
+        own = set(map(id, self.copies))
+        for out, values in [copy for copy in waiting if id(copy) in own]:
+            out[...] = values
+        waiting[:] = [copy for copy in waiting if id(copy) not in own]
+
+
 class Pinned(bytearray):
     """What `alloc_pinned_memory` returns."""
 
@@ -318,7 +352,7 @@ class Cupy:
             using_allocator=lambda allocate: Context(),
             MemoryPool=lambda: SimpleNamespace(malloc=None, free_all_blocks=lambda: None),
             alloc_pinned_memory=Pinned,
-            get_current_stream=lambda: SimpleNamespace(synchronize=synchronize),
+            get_current_stream=lambda: SimpleNamespace(synchronize=synchronize, record=Event),
             runtime=SimpleNamespace(
                 pointerGetAttributes=lambda address: SimpleNamespace(type=int(Pinned.has(address))),
                 getDeviceCount=lambda: devices,

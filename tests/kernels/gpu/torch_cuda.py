@@ -46,22 +46,6 @@ def setting(owner, name, value):
         setattr(owner, name, before)
 
 
-class Event:
-    """The copies to the CPU that were begun before it arrive at its second query."""
-
-    def __init__(self):
-        self.copies, self.asked = strict.waiting[:], False
-        strict.waiting.clear()
-        for out, _ in self.copies:
-            out.reshape(-1).view("u1")[:] = 0xFF
-
-    def query(self):
-        done, self.asked = self.asked, True
-        for out, values in self.copies if done else ():
-            out[...] = values
-        return done
-
-
 @dataclass(eq=False)
 class Stream:
     """A stream of PyTorch. `follows` counts the pieces of CuPy's work that come before its next one."""
@@ -73,7 +57,7 @@ class Stream:
         self.follows = max(self.follows, other.follows)
 
     def record_event(self):
-        return Event()
+        return strict.Event()
 
 
 class Storage:
@@ -107,6 +91,9 @@ class Cuda:
 
     def device(self, number):
         return setting(self, "current", number)
+
+    def is_current_stream_capturing(self):
+        return False
 
     def current_stream(self, number):
         assert number == GPU
@@ -255,7 +242,7 @@ def _connect(cupy, monkeypatch):
 
     def current_stream():
         stream = Reusable(cuda, "cupy_stream", cuda.cupy_stream)
-        stream.synchronize = wait
+        stream.synchronize, stream.record = wait, strict.Event
         return stream
 
     def wait():

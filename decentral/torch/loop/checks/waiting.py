@@ -30,6 +30,8 @@ from decentral.transport.watchdog import watch
 SKIPPED = 3
 """The first exchanges are not measured, because they allocate memory and warm up the connections."""
 WINDOW = 12
+WINDOWS_ON_GPU = 4
+"""A measured step waits for its GPU, so only the first windows are measured there."""
 LARGE_SHARE = 0.25
 """Advice is given if the messages take this share of the time, and at least `SHORTEST_WAIT` seconds per exchange."""
 SHORTEST_WAIT = 0.01
@@ -190,6 +192,12 @@ class Advisor:
         self._latency = latency
         self._gradients = 0.0
         self._gradient_begun: float | None = None
+        self._windows = 0
+        self._waits_for_gpu = False
+
+    @property
+    def is_over(self) -> bool:
+        return self._waits_for_gpu and self._windows >= WINDOWS_ON_GPU
 
     def _own_time(self) -> float:
         """Return a clock that stands still in collective calls."""
@@ -203,6 +211,7 @@ class Advisor:
             return
         if (gpu := tensors.gpu_of(parameter)) is not None:  # The backward pass must not count as waiting time.
             gpus.record_event(gpu).synchronize()
+            self._waits_for_gpu = True
         self._gradients += self._own_time() - self._gradient_begun
         self._gradient_begun = None
 
@@ -212,6 +221,7 @@ class Advisor:
         exchange = stopwatch.note(
             Reading(time.monotonic(), waited + self._job.waited, self._gradients, sent, self._job.round_trips)
         )
+        self._windows += exchange is not None
         if exchange is None or not exchange.sent:
             return ""
         entries = sum(tensors.real(p).numel() for p in parameters)

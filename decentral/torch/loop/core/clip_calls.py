@@ -58,11 +58,9 @@ class Mark:
 
     def __init__(self, parameter: Tensor):
         self.parameter = parameter
-        self._gradient = None if parameter.grad is None else weakref.ref(parameter.grad)
-        self._version = self._current_version()
-
-    def _current_version(self) -> int | None:
-        return None if self.parameter.grad is None else self.parameter.grad._version
+        gradient = parameter.grad
+        self._gradient = None if gradient is None else weakref.ref(gradient)
+        self._version = None if gradient is None else gradient._version
 
     def is_discarded(self) -> bool:
         return self._gradient is not None and (
@@ -70,7 +68,8 @@ class Mark:
         )
 
     def is_changed(self) -> bool:
-        return self.is_discarded() or self._version != self._current_version()
+        gradient = self.parameter.grad
+        return self.is_discarded() or self._version != (None if gradient is None else gradient._version)
 
 
 @dataclass
@@ -128,8 +127,12 @@ class StepCalls:
                 changed.add(id(parameter))
         return changed
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self._marks or self._passes or self.selections)
+
     def has_seen(self, parameters: list[Tensor]) -> bool:
-        return any(id(p) in self._marks for p in parameters)
+        return not self._marks.keys().isdisjoint(map(id, parameters))
 
     def known(self, parameters: list[Tensor]) -> Clipped | None:
         """Return the norm of these gradients, if they are those of one or several earlier calls."""
@@ -148,7 +151,7 @@ class StepCalls:
         return Clipped(ids, norm, math.hypot(*(known.returned for known in touched)))
 
     def record(self, parameters: list[Tensor], norm: float, returned: float, max_norm: float) -> None:
-        """Note a call, after it has clipped the gradients. The norms are those before clipping."""
+        """Note the norms that a call has found, which are those before clipping."""
         ids = set(map(id, parameters))
         if math.isfinite(returned):
             returned = min(returned, max_norm)
@@ -157,7 +160,10 @@ class StepCalls:
                 self._passes += 1
         self._known = [known for known in self._known if known.ids.isdisjoint(ids)]
         self._known.append(Clipped(ids, min(norm, max_norm), returned))
-        self._marks |= {id(p): Mark(p) for p in parameters}
+
+    def mark(self, parameters: list[Tensor]) -> None:
+        """Note the gradients of a call, after it has clipped them."""
+        self._marks.update(zip(map(id, parameters), map(Mark, parameters), strict=True))
         if dense := [p for p in parameters if p.grad is not None and not p.grad.is_sparse]:
             self._sample = dense[-1], _entries(dense[-1])
 

@@ -7,8 +7,11 @@ of the ranks' sketches has about the norm of their mean gradient.
 
 import math
 from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import asdict, astuple, dataclass
+from itertools import accumulate
 from typing import Any
 
 import numpy as np
@@ -17,11 +20,13 @@ from torch import Tensor
 
 from decentral import logs
 from decentral.state import Array
-from decentral.torch import tensors
+from decentral.torch import gpus, tensors
 from decentral.torch.loop.core.clip_calls import Selections, StepCalls
 from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.loop.optimizer import device_clipping
+from decentral.torch.loop.optimizer.device_clipping import Known
 from decentral.torch.loop.optimizer.overflows import Overflows
-from decentral.torch.loop.optimizer.sketch import LENGTH, sketch_of
+from decentral.torch.loop.optimizer.sketch import LENGTH, sketch_of, sketch_on
 from decentral.torch.loop.optimizer.spikes import SpikeGuard
 from decentral.torch.loop.ranks.common_norms import Meeting
 from decentral.torch.loop.ranks.job import Job, empty_message
@@ -76,18 +81,32 @@ class Progress:
     optimized: list[str]
 
 
+@dataclass(frozen=True)
+class Unsettled:
+    """A call that the GPU has served. `calls` are those of its step."""
+
+    sketch: gpus.Download
+    parameters: list[Tensor]
+    max_norm: float
+    selection: int
+    now: Progress
+    calls: StepCalls
+
+
 class Clipping:
     """The clipping of one training. With `hides_parts` it uses earlier sketches of the other ranks, and does not wait.
 
+    On a GPU, it does not wait for this rank's own sketch either. The device clips, and `settle` repeats the estimate on the host.
+
     Attributes:
-        calls: The calls since the last step of an optimizer.
         overflowed_alone: The step and the number of `Job.meetings` at which only this rank was told of an overflow.
         two_call_lists: The lists that the script clips with `get_total_norm` and `clip_grads_with_norm_`, by id.
     """
 
     def __init__(self, job: Job, team: Team, number: int, parameters: ModelParameters, hides_parts: bool):
-        self.overflows = Overflows()
-        self.calls = StepCalls()
+        self._overflows = Overflows()
+        self._calls = StepCalls()
+        self._unsettled: Unsettled | None = None
         self.overflowed_alone: tuple[int, int] | None = None
         self.two_call_lists: list[dict[int, Tensor]] = []
         self._selections = Selections()
@@ -100,6 +119,17 @@ class Clipping:
         self._spike_guards: dict[int, SpikeGuard] = defaultdict(SpikeGuard)  # for each set of parameters
         self._meeting = Meeting(job, number)
 
+    @property
+    def overflows(self) -> Overflows:
+        self.settle()
+        return self._overflows
+
+    @property
+    def calls(self) -> StepCalls:
+        """The calls since the last step of an optimizer."""
+        self.settle()
+        return self._calls
+
     # --- beside the exchanges of the model ---
 
     def connect(self) -> None:
@@ -107,9 +137,23 @@ class Clipping:
             self._relay = Relay(self._team)
 
     def disconnect(self) -> None:
+        self.settle()
         self._relay = None
 
-    def send(self, step: int) -> None:
+    @contextmanager
+    def sending(self, step: int) -> Iterator[None]:
+        """Send the sketches of an exchange. If the GPU has yet to compute them, the block first queues its own work."""
+        if self._unsettled is None or self._unsettled.sketch.has_arrived:
+            self._send(step)
+            yield
+            return
+        try:
+            yield
+        finally:
+            self._send(step)
+
+    def _send(self, step: int) -> None:
+        self.settle()
         if self._relay is not None:
             self._relay.send(f"in step {step}")
 
@@ -123,17 +167,18 @@ class Clipping:
             self._meeting.answer(is_stepping)
 
     def before_step(self, steps: int) -> None:
-        calls = self.calls
+        calls = self._calls
         self._forget_calls()
         calls.refuse_sum_of_clipped(is_first_step=not steps)
 
     def _forget_calls(self) -> None:
-        self.calls = StepCalls()
+        self._calls = StepCalls()
         self.overflowed_alone = None
 
     # --- entries of a saved state ---
 
     def state_dict(self) -> dict[str, Any]:
+        self.settle()
         state: dict[str, Any] = {
             "spikes": {selection: asdict(guard) for selection, guard in self._spike_guards.items()},
             "selections": [sorted(members) for members in self._selections.members],
@@ -161,46 +206,108 @@ class Clipping:
     @torch.no_grad()
     def clip(self, parameters: list[Tensor], max_norm: float, now: Progress, wait: bool) -> Tensor:
         """Implement `Peers.clip_grad_norm_`, after `StepCalls.follow`."""
-        gradients = [tensors.local(p.grad) for p in parameters if p.grad is not None]
+        gradients = [getattr(p.grad, "_local_tensor", p.grad) for p in parameters if p.grad is not None]
         if known := self.calls.known(parameters):
             estimate = Estimate(known.norm, returned=known.returned)
         else:
-            estimate = self._estimate(parameters, now, wait)
-            self.overflows.count(estimate.is_own_finite, estimate.is_any_finite)
+            is_first = self._calls.is_empty
+            numbered, selection = self._identify(parameters, now)
+            if is_first and not wait and max_norm < math.inf and (ahead := self._known_ahead(numbered, selection, now)):
+                sketch = sketch_on(gradients[0].device, numbered)
+                self._unsettled = Unsettled(gpus.Download(sketch), parameters, max_norm, selection, now, self._calls)
+                norm = device_clipping.clip(gradients, sketch, max_norm, ahead)
+                self._calls.mark(parameters)
+                return norm
+            estimate = self._estimate(parameters, numbered, selection, now, wait)
+            self._overflows.count(estimate.is_own_finite, estimate.is_any_finite)
 
         # The factor leaves out an overflow, because the GradScaler of another rank would not skip a step with NaN.
-        factor = max_norm / (estimate.norm + 1e-6)
+        factor = max_norm / (estimate.norm + device_clipping.EPSILON)
         if factor < 1 and gradients:
             torch._foreach_mul_(gradients, factor)
-        self.calls.record(parameters, estimate.norm, estimate.returned, max_norm)
+        self._calls.mark(parameters)
+        self._calls.record(parameters, estimate.norm, estimate.returned, max_norm)
         device = torch.device("cpu")
         if parameters:
             device = tensors.local(parameters[0]).device
         return torch.full((), estimate.returned, device=device)
 
-    def _estimate(self, parameters: list[Tensor], now: Progress, wait: bool) -> Estimate:
+    @property
+    def _waits_for_all(self) -> bool:
+        return not (self._relays_sketches or self._team.experiment.transport.patience)
+
+    def _identify(self, parameters: list[Tensor], now: Progress) -> tuple[list[tuple[int, Tensor]], int]:
+        """Return each gradient with the number of its first entry, and the number of this list in `Selections`."""
         models = [self._parameters]
-        if not all(map(self._parameters.owns, parameters)):
+        if not self._parameters.owns_all(parameters):
             models += [member.parameters for member in self._job.members.values()]
         numbered = [p for model in models for p in model.named.values()] + parameters
         starts = _starts(numbered)
-        gradients = [(starts[id(p)], p.grad) for p in parameters if p.grad is not None]
-        if not (self._relays_sketches or self._team.experiment.transport.patience):
+        listed = [starts[key] for key in map(id, parameters)]
+        gradients = [(start, p.grad) for start, p in zip(listed, parameters, strict=True) if p.grad is not None]
+        if self._waits_for_all:
+            return gradients, 0
+        optimized = [self._parameters.named[name] for name in now.optimized]
+        selection = self._selections.find(
+            listed=set(listed),
+            taken=self._calls.selections,
+            have_gradients={starts[key] for key in map(id, [p for p in numbered if p.grad is not None])},
+            of_one_optimizer={starts[key] for key in map(id, optimized)},
+        )
+        self._calls.selections.append(selection)
+        return gradients, selection
+
+    def _estimate(
+        self, parameters: list[Tensor], gradients: list[tuple[int, Tensor]], selection: int, now: Progress, wait: bool
+    ) -> Estimate:
+        if self._waits_for_all:
             own = _message(sketch_of(gradients))
             return Estimate.of(own, self._sum_with_all(own))
-        selection = self._selections.find(
-            listed={starts[id(p)] for p in parameters},
-            taken=self.calls.selections,
-            have_gradients={starts[id(p)] for p in numbered if p.grad is not None},
-            of_one_optimizer={starts[id(self._parameters.named[name])] for name in now.optimized},
-        )
-        self.calls.selections.append(selection)
-        estimate = self._estimate_of_agent(gradients, selection, now, wait, self.calls.has_seen(parameters))
+        estimate = self._estimate_of_agent(gradients, selection, now, wait, self._calls.has_seen(parameters))
         if not estimate.is_own_finite:
-            self._drop([tensors.local(gradient) for _, gradient in gradients], now)
+            if not self._overflows.has_scaler:  # It must see the overflow, and skips the step.
+                # The other ranks make their step, so the script may make it too.
+                torch._foreach_zero_([tensors.local(gradient) for _, gradient in gradients])
+                self._report_drop(now)
             if self._relays_sketches and not estimate.needs_meeting:
                 self.overflowed_alone = now.steps, self._job.meetings
         return estimate
+
+    # --- on a GPU ---
+
+    def _known_ahead(self, gradients: list[tuple[int, Tensor]], selection: int, now: Progress) -> Known | None:
+        """Return what the GPU needs for the first call of a step, or None if that call may need a meeting or raise an error."""
+        relay = self._relay
+        is_calm = now.phase is Phase.TRAINING and not (self._overflows.has_scaler or self._overflows.own)
+        if relay is None or self._team.siblings.size > 1 or not is_calm:
+            return None
+        if not device_clipping.can_clip([gradient for _, gradient in gradients]):
+            return None
+        guard = self._spike_guards[selection]
+        with self._job.guarded():
+            relay.settle_norms()
+            others = self._hear(relay, selection)
+            common = relay.norms[selection]
+            if common.value is not None and common.step != now.steps:
+                finite = sum(float(other[FINITE]) for other in others)
+                return Known(others, finite, guard.spike(now.steps, relay.age * now.every), common.value)
+        return None
+
+    def settle(self) -> None:
+        """Wait for the sketch of a call that the GPU has served, and take note of it as of any other call."""
+        call, self._unsettled = self._unsettled, None
+        if call is None:
+            return
+        estimate = self._estimate_with_earlier(_message(call.sketch.result().numpy()), call.selection, call.now)
+        self._return_common_norm(estimate, call.selection, call.now, wait=False, is_repeated=False)
+        self._overflows.count(estimate.is_own_finite, estimate.is_any_finite)
+        call.calls.record(call.parameters, estimate.norm, estimate.returned, call.max_norm)
+        if not estimate.is_own_finite:
+            self._report_drop(call.now)
+            if call.calls is self._calls:
+                self.overflowed_alone = call.now.steps, self._job.meetings
+
+    # --- the estimate ---
 
     def _sum_with_all(self, own: Array) -> Array:
         total = self._job.sum_sketches(own)
@@ -283,23 +390,20 @@ class Clipping:
         if route is None:  # This rank is returning from a long pause.
             return Estimate.of(own, own)
         guard = self._spike_guards[selection]
-        reports = -1 - selection  # A negative number reaches only the neighbors.
         total = own.copy()
         with self._job.guarded():
-            for others in route.of_others(selection):
+            for others in self._hear(route, selection):
                 total += others
-            for report in route.of_others(reports):
-                guard.hear(report)
         estimate = Estimate.of(own, total)
         if not estimate.is_own_finite:
             if isinstance(route, Letters):  # The others would keep the last finite sketch.
                 route.offer(selection, empty_message())
-            elif not self.overflows.own:  # One bad batch must not take this rank out of the others' next norms.
+            elif not self._overflows.own:  # One bad batch must not take this rank out of the others' next norms.
                 for later in range(selection, len(self._selections.members)):
                     route.repeat(later)
             return estimate
         verdict = guard.judge(now.steps, own_norm, route.age * now.every)
-        route.offer(reports, guard.report())
+        route.offer(_reports(selection), guard.report())
         if verdict.is_passed_on:
             route.offer(selection, own)
         else:
@@ -308,12 +412,15 @@ class Clipping:
             estimate.norm = estimate.returned = max(estimate.norm, own_norm)
         return estimate
 
-    def _drop(self, gradients: list[Tensor], now: Progress) -> None:
-        """Set gradients that are not finite to zero. The other ranks make their step, so the script may make it too."""
-        overflows = self.overflows
-        if overflows.has_scaler:  # It must see the overflow, and skips the step.
-            return
-        torch._foreach_zero_(gradients)
+    def _hear(self, route: Relay | Letters, selection: int) -> list[Array]:
+        """Return the other ranks' latest messages, and pass their reports to the `SpikeGuard`."""
+        messages = route.of_others(selection)
+        for report in route.of_others(_reports(selection)):
+            self._spike_guards[selection].hear(report)
+        return messages
+
+    def _report_drop(self, now: Progress) -> None:
+        overflows = self._overflows
         overflows.dropped += 1
         if overflows.dropped.bit_count() == 1 and self._team.siblings.lane == 0:
             log.warning(
@@ -322,15 +429,17 @@ class Clipping:
             )
 
 
+def _reports(selection: int) -> int:
+    """Return the number under which the reports on a selection travel. A negative one reaches only the neighbors."""
+    return -1 - selection
+
+
 def _starts(parameters: list[Tensor]) -> dict[int, int]:
     """Number all entries consecutively, and return the number of each parameter's first one, by the parameter's id."""
-    starts: dict[int, int] = {}
-    count = 0
-    for p in parameters:
-        if id(p) not in starts:
-            starts[id(p)] = count
-            count += p.numel() * (2 if p.is_complex() else 1)
-    return starts
+    by_id = dict(zip(map(id, parameters), parameters, strict=True))
+    lengths = zip(map(Tensor.numel, by_id.values()), by_id.values(), strict=True)
+    sizes = [length * (2 if p.dtype.is_complex else 1) for length, p in lengths]
+    return dict(zip(by_id, accumulate(sizes, initial=0), strict=False))
 
 
 def _message(sketch: Array) -> Array:

@@ -4,6 +4,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from decentral.errors import ConfigError
+from decentral.torch import views
 from decentral.torch.loop.checks.arguments import refuse_line_search
 from decentral.torch.loop.checks.sharded_optimizers import FirstSteps
 from decentral.torch.loop.choice.method import Choice
@@ -88,6 +89,7 @@ class TrainingListener:
         if self._training.phase is not Phase.STARTING:  # Otherwise the load is part of a resume.
             self._training.reloads.history.has_loaded_optimizer = True
         self._training.membership.before_load()
+        views.forget_all()  # They would keep the optimizer's present state in memory.
 
 
 def _expectation(choice: Choice, optimizer: Any, rule: Rule | None) -> str:

@@ -101,7 +101,7 @@ class Monitor:
         return self.agenda.exchanges >= self.agenda.review
 
     def sample(self) -> Array:
-        return sample.as_vector(sample.read(self._runs))
+        return sample.joined(sample.read(self._runs)).cpu().numpy()  # type: ignore[no-any-return]
 
     def send(self, step: int, lags: bool, rate_change: float, recent: Array | None = None) -> None:
         """Send this rank's status for `step`, after `read`.

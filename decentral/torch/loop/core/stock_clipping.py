@@ -52,6 +52,7 @@ def clip_mean_gradient(training: Training, parameters: list[Tensor], max_norm: f
             factor = (max_norm / (norm + 1e-6)).clamp(max=1.0)
             for gradient in _gradients(parameters):
                 gradient.mul_(factor)
+        training.clipping.calls.mark(parameters)
         training.clipping.calls.record(parameters, float(norm), float(norm), max_norm)
         return norm
 

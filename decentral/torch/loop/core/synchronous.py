@@ -148,8 +148,8 @@ class SynchronousMembership(Membership):
         monitor.send(training.steps, lags, rate_change, recent)
         if len(self.job.members) > 1:
             monitor.read(self._make_up_for_skipped_steps)
-        training.clipping.send(training.steps)
-        engine.exchange(training.steps, idle)
+        with training.clipping.sending(training.steps):
+            engine.exchange(training.steps, idle)
         if engine.delay:
             return
         if training.options.overlap and not idle and self.team.siblings.size == 1:
@@ -164,6 +164,7 @@ class SynchronousMembership(Membership):
         advice = self._advisor.advice(training.monitor.stopwatch, engine.method, training.parameters.exchanged.values())
         if advice:
             training.warning(advice)
+        if advice or self._advisor.is_over:
             self._advisor = None
 
     def _warn_of_explosion(self) -> None:

@@ -206,6 +206,8 @@ class Training:
         self.engine = self.engine_type(self.team, exchanged, self.correction, saved)
         self.monitor = Monitor(self.team, exchanged, parts_of(self.engine.method))
         self.shadow = Shadow(exchanged)
+        if self.engine.delay and self.team.ranks.size > 1:
+            self.shadow.watch_backward()
         self.clipping.connect()
         self.learning_rates.restart()
         for handle in self.hooks.handles.values():
@@ -217,6 +219,7 @@ class Training:
             self.engine.close()
             self.engine = None
             self.clipping.disconnect()
+            self.shadow.remove()
             self.shadow = Shadow({})
         self.team.disconnect()
 
@@ -361,6 +364,7 @@ class Training:
         self.regroup(self.ranks, stays=stepping, counts=counts)
 
     def arrive(self) -> None:
+        self.clipping.settle()
         self.overlap.finish()
         self.copies.follow(self.hooks.handles.values())
 

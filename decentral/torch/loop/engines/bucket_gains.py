@@ -1,7 +1,9 @@
-"""The gains that the optimizers report for a bucket. Adjacent tensors share their launches, of which a step has few to spare."""
+"""The gains that the optimizers report for a bucket. Adjacent tensors with equal settings share one call of the kernel."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import groupby
+from operator import itemgetter
 
 import torch
 
@@ -10,33 +12,32 @@ from decentral.kernels import primal_dual as passes
 from decentral.kernels.columns import blocks_of
 from decentral.kernels.entry_gains import WITHDRAWN
 from decentral.torch import tensors
-from decentral.torch.loop.engines.gossip_buckets import Bucket
-from decentral.torch.loop.optimizer.dual import AdamRule, Dual
+from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer
+from decentral.torch.loop.engines.rows import RowPlan
+from decentral.torch.loop.optimizer.dual import AdamRule, Dual, moments_of
 
-Run = tuple[slice, tuple[float, float]]
-"""Columns of a bucket, and the two numbers that `primal_dual.gain` takes for them."""
+Scales = tuple[float, float]
+"""The two numbers that `primal_dual.gain` takes."""
 
 
 @contextmanager
-def gains_of(bucket: Bucket, duals: list[Dual | None], has_exponents: bool, can_withdraw: bool) -> Iterator[LocalGains]:
+def gains_of(
+    bucket: Bucket, layer: Layer, duals: list[Dual | None], has_exponents: bool, can_withdraw: bool
+) -> Iterator[LocalGains]:
     """Yield the gains of a layer, given the dual variable of each piece. One without a second moment leaves the exponents at 0."""
     gains = bucket.zeros(1, bucket.blocks, torch.float32)[0]
     if can_withdraw:
         gains.fill_(WITHDRAWN)
-    mean_squares = bucket.zeros(1, bucket.blocks)[0]
-    seconds = {}
-    of_adam: list[Run] = []
+    duals = [dual if dual and dual.factor else None for dual in duals]
+    every = moments_of(duals)
+    scales: list[Scales | None] = [None] * len(duals)  # of the pieces whose gains come from the row of second moments
     targets, sources = [], []
-    for piece, dual in zip(bucket.pieces, duals, strict=True):
-        if dual is None or not dual.factor:
+    for k, (piece, dual, moments) in enumerate(zip(bucket.pieces, duals, every, strict=True)):
+        if dual is None:
             continue
-        moments = dual.moments()
-        seconds[piece.parameter] = moments.second
-        is_in_row = has_exponents and moments.second is not None and piece.parameter.dtype == bucket.dtype
-        if is_in_row and isinstance(dual.rule, AdamRule):
-            of_adam.append((piece.columns, dual.rule.scales(dual, moments)))
-            targets.append(mean_squares[piece.blocks])
-            sources.append(dual.mean_square[piece.span.blocks])
+        is_like_bucket = (piece.parameter.dtype, piece.parameter.home) == (bucket.dtype, bucket.home)
+        if has_exponents and moments.second is not None and is_like_bucket and isinstance(dual.rule, AdamRule):
+            scales[k] = dual.rule.scales(dual, moments)
         else:
             targets.append(gains[piece.blocks])
             sources.append(dual.gain_of(piece.span))
@@ -44,29 +45,31 @@ def gains_of(bucket: Bucket, duals: list[Dual | None], has_exponents: bool, can_
     if not has_exponents:
         yield LocalGains(tensors.as_array(gains.to(bucket.dtype)[None]), None, None)
         return
-    with bucket.row(seconds.get) as v:
-        _write_gains(v[0], mean_squares, gains, of_adam)
-        roots = torch.zeros_like(gains)  # the mean of √v in each block, without the padding
-        _write_gains(
-            v[0], mean_squares.fill_(torch.inf), roots, [(piece.columns, (1.0, 1.0)) for piece in bucket.pieces]
-        )
+    mean_squares = _mean_squares(
+        bucket, layer, [dual if own else None for dual, own in zip(duals, scales, strict=True)]
+    )
+    roots = torch.zeros_like(gains)  # the mean of √v in each block
+    with bucket.planned_row([moments.second for moments in every], layer.seconds) as v:
+        second, raw, out, sizes = map(tensors.as_array, (v[0], mean_squares, gains, bucket.block_sizes))
+        for numbers, alike in groupby(zip(scales, bucket.pieces, strict=True), itemgetter(0)):
+            if numbers is not None:
+                pieces = [piece for _, piece in alike]
+                columns = slice(pieces[0].columns.start, pieces[-1].columns.stop)
+                blocks = blocks_of(columns)
+                passes.gain(second[columns], raw[blocks], out[blocks], sizes[blocks], *numbers)
+        mean_squares.fill_(torch.inf)
+        passes.gain(second, raw, tensors.as_array(roots), sizes, 1.0, 1.0)
         by_block, mean_roots = (tensors.as_array(t.to(bucket.dtype)[None]) for t in (gains, roots))
-        yield LocalGains(by_block, tensors.as_array(v), mean_roots)
+        yield LocalGains(by_block, second[None], mean_roots)
 
 
-def _write_gains(v: torch.Tensor, mean_squares: torch.Tensor, gains: torch.Tensor, runs: list[Run]) -> None:
-    second, raw, out = map(tensors.as_array, (v, mean_squares, gains))
-    for columns, scales in _joined(runs):
-        blocks = blocks_of(columns)
-        passes.gain(second[columns], raw[blocks], out[blocks], *scales)
+def _mean_squares(bucket: Bucket, layer: Layer, duals: list[Dual | None]) -> torch.Tensor:
+    """Return `Dual.mean_square` for each block of the bucket."""
+    squares = [dual.mean_square if dual else None for dual in duals]
 
+    def plan() -> RowPlan:
+        pairs = zip(squares, bucket.pieces, strict=True)
+        vectors = [None if square is None else square[piece.span.blocks] for square, piece in pairs]
+        return RowPlan(vectors, [piece.blocks for piece in bucket.pieces], bucket.dtype, bucket.home)
 
-def _joined(runs: list[Run]) -> list[Run]:
-    """Join the runs that have equal numbers, and no padding between them."""
-    joined: list[Run] = []
-    for columns, scales in runs:
-        begin = columns.start
-        if joined and joined[-1][0].stop == begin and joined[-1][1] == scales:
-            begin = joined.pop()[0].start
-        joined.append((slice(begin, columns.stop), scales))
-    return joined
+    return layer.mean_squares.get(squares, plan).read()

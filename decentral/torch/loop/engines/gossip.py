@@ -21,6 +21,7 @@ from decentral.algorithms.inner_dual import LocalGains
 from decentral.compressors.eden import Eden
 from decentral.errors import DivergedError, NonFiniteError
 from decentral.logs import byte_text
+from decentral.state import Array
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.choice.traits import traits_of
 from decentral.torch.loop.engines.base import Engine
@@ -30,7 +31,7 @@ from decentral.torch.loop.engines.untrained import Announcements
 from decentral.torch.loop.model.parameters import Exchanged, check_sizes, distinct
 from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.optimizer.dual import SILENT, STOCK_RULES, Dual, Rule, shift
+from decentral.torch.loop.optimizer.dual import SILENT, STOCK_RULES, Dual, Rule
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
 from decentral.torch.loop.optimizer.muon import MuonRule
 from decentral.torch.loop.ranks.team import Team
@@ -138,12 +139,6 @@ class GossipEngine(Engine):
     def _buckets(self) -> list[Bucket]:
         return [bucket for part in self.parts for bucket in part]
 
-    def _dual(self, parameter: Exchanged, layer: int) -> Dual | None:
-        duals = list(self.correction.duals[parameter.name].values())
-        if layer < len(duals):
-            return duals[layer]
-        return None
-
     # --- sizes ---
 
     def message_bytes(self, part: list[Bucket]) -> int:
@@ -185,7 +180,8 @@ class GossipEngine(Engine):
 
         A parameter that no optimizer steps is only averaged, and its dual variable does not change. Once a parameter
         holds NaN or infinity, zeros are sent so that the neighbors do not wait, and the script can catch the
-        `DivergedError` and call `close`. The error is not raised if `idle` is true.
+        `DivergedError` and call `close`. The error is not raised if `idle` is true. With a mean and a delay, a GPU
+        reports it in the next exchange.
         """
         if not self.parts:
             return
@@ -200,9 +196,16 @@ class GossipEngine(Engine):
         self._in_flight.append(started)
         self.hood.first = step - cycle  # The message after a timeout then names the step.
         vectors = self.hood.vectors
-        with gpus.using(self._gpu):
+        with gpus.using(self._gpu), self.hood.sending_ahead():
+            news = []
             for bucket in self.parts[part]:
+                if self._announcements is not None and bucket.untrained is not None:
+                    news.append((len(started.buckets), self._announcements.find(bucket)))
                 started.buckets.append(self._send_bucket(bucket, cycle))
+            if news:
+                self._announce(started, news)
+        if not self.delay:
+            self._check_sent()
         self.hood.vectors = vectors + 1
         self.round += 1
         if self._failure and not idle:
@@ -213,12 +216,25 @@ class GossipEngine(Engine):
             exchange.age += 1
 
     def _send_bucket(self, bucket: Bucket, cycle: int) -> InFlight:
-        layers = range(len(bucket.layers))
-        if self._announcements is None or bucket.untrained is None:
-            return InFlight(bucket, [self._send(bucket, number, cycle) for number in layers])
-        news = self._announcements.find(bucket)
-        receives = [partial(bucket.receive, self._send(bucket, number, cycle)) for number in layers]
-        return InFlight(bucket, [self._announcements.send(bucket, news, f"in step {self._step}"), *receives])
+        receives = [self._send(bucket, number, cycle) for number in range(len(bucket.layers))]
+        return InFlight(bucket, [partial(bucket.receive, receive) for receive in receives])
+
+    def _announce(self, started: Exchange, news: list[tuple[int, Array]]) -> None:
+        """Send the results of `Announcements.find`, each of which comes with the position of its bucket."""
+        assert self._announcements is not None
+        if self.hood.device is not None:
+            self.hood.device.wait()
+        for position, bitmap in news:
+            one = started.buckets[position]
+            one.receives.insert(0, self._announcements.send(one.bucket, bitmap, f"in step {self._step}"))
+
+    def _check_sent(self) -> None:
+        """Learn whether the GPU has refused a message of the last exchange."""
+        try:
+            with gpus.using(self._gpu):
+                self.hood.check_sent()
+        except NonFiniteError:
+            self._note_failure(self._distinct)
 
     def _send(self, bucket: Bucket, number: int, cycle: int) -> Callable[[], None]:
         layer = bucket.layers[number]
@@ -230,18 +246,19 @@ class GossipEngine(Engine):
                         x = torch.where(bucket.untrained[:1], bucket.replicas[:1], x)
                     return layer.gossip.send(state, tensors.as_array(x), gains, cycle, self.hood)
             except NonFiniteError:
-                self._note_failure(bucket)
+                self._note_failure(bucket.parameters)
         by_block = tensors.as_array(bucket.zeros(1, bucket.blocks))
         no_gains = LocalGains(by_block, tensors.as_array(bucket.zeros(1, bucket.width)), by_block)
         return layer.gossip.send(state, tensors.as_array(bucket.replicas[:1]), no_gains, cycle, self.hood)
 
     def _gains(self, bucket: Bucket, layer: int) -> AbstractContextManager[LocalGains]:
-        duals = [self._dual(piece.parameter, layer) for piece in bucket.pieces]
+        duals = self.correction.layer(bucket.parameters, layer)
         has_exponents = self.gossip.has_exponents
-        return gains_of(bucket, duals, has_exponents, can_withdraw=has_exponents or self.method.common)
+        return gains_of(
+            bucket, bucket.layers[layer], duals, has_exponents, can_withdraw=has_exponents or self.method.common
+        )
 
-    def _note_failure(self, bucket: Bucket) -> None:
-        parameters = [piece.parameter for piece in bucket.pieces]
+    def _note_failure(self, parameters: list[Exchanged]) -> None:
         name = next((one.name for one in parameters if not one.tensor.isfinite().all()), parameters[0].name)
         self._failure = (
             f'step {self._step}: parameter "{name}" has NaN or infinite entries on rank {self._team.own_name}: '
@@ -251,12 +268,8 @@ class GossipEngine(Engine):
     # --- counts of missing gradients, which reveal a parameter that has gradients on some ranks only ---
 
     def _all_duals(self) -> list[Dual | None]:
-        depth = self.correction.exchanged_depth
-        missing = [None] * depth
-        every: list[Dual | None] = []
-        for one in self._distinct:
-            every += [*self.correction.duals[one.name].values(), *missing][:depth]
-        return every
+        layers = [self.correction.layer(self._distinct, k) for k in range(self.correction.exchanged_depth)]
+        return [dual for of_parameter in zip(*layers, strict=True) for dual in of_parameter]
 
     def _send_counts(self) -> list[int]:
         counts = [SILENT if dual is None else dual.reported for dual in self._all_duals()]
@@ -272,8 +285,11 @@ class GossipEngine(Engine):
         if not exchange.counts:
             return
         self._receive_counts(exchange)
-        for dual, own, *others in zip(self._all_duals(), *exchange.counts, strict=True):
-            for reported in others:
+        own_counts, *of_neighbors = exchange.counts
+        for counts in of_neighbors:
+            if counts == own_counts:
+                continue
+            for dual, own, reported in zip(self._all_duals(), own_counts, counts, strict=True):
                 if dual is not None and reported != own:
                     dual.compare(reported, own)
         exchange.counts = []
@@ -293,6 +309,7 @@ class GossipEngine(Engine):
         return list(dict.fromkeys(reversed(waiting)))[::-1]  # A parameter is complete with its last bucket.
 
     def finish(self, until: torch.Tensor | None = None) -> None:
+        self._check_sent()
         for _ in self._due():
             self._apply_oldest(until)
 
@@ -313,6 +330,7 @@ class GossipEngine(Engine):
             self.hood.forget()  # Each part would keep its own buffers.
 
     def receive(self) -> None:
+        self._check_sent()
         with gpus.using(self._gpu):
             for exchange in self._in_flight:
                 self._receive_counts(exchange)
@@ -345,11 +363,7 @@ class GossipEngine(Engine):
 
     def _shift_duals(self, bucket: Bucket, by_layer: list[torch.Tensor]) -> None:
         for number, change in enumerate(by_layer):
-            changes = []
-            for piece in bucket.pieces:
-                if (dual := self._dual(piece.parameter, number)) is not None:
-                    changes.append((dual, piece.span, change[0, piece.columns]))
-            shift(changes)
+            bucket.shift(number, self.correction.layer(bucket.parameters, number), change)
 
     # --- state ---
 

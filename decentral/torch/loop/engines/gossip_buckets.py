@@ -11,7 +11,6 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
-from operator import attrgetter
 from typing import Any, cast
 
 import numpy as np
@@ -26,7 +25,10 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
+from decentral.torch.loop.engines.rows import RowPlan, split
 from decentral.torch.loop.model.parameters import Exchanged, Span, spans_of
+from decentral.torch.loop.optimizer.dual import Dual, Shift
+from decentral.torch.views import Kept
 
 BUCKET = 1 << 19
 """On a CPU, a bucket is filled until it holds at least this many entries."""
@@ -76,11 +78,14 @@ class Layer:
         gossip: A `Gossip` or a `CommonModel`.
         tensors: The fields of its state that belong to this layer, by name.
         arrays: The state for the kernels, if it is kept between exchanges.
+        seconds, mean_squares: The plans for the rows of Adam's second moments, and of `Dual.mean_square`.
     """
 
     gossip: Any
     tensors: dict[str, torch.Tensor]
     arrays: Any = None
+    seconds: Kept[RowPlan] = field(default_factory=Kept)
+    mean_squares: Kept[RowPlan] = field(default_factory=Kept)
 
 
 @dataclass(eq=False)
@@ -97,6 +102,8 @@ class Bucket:
     pieces: list[Piece] = field(default_factory=list)
     layers: list[Layer] = field(default_factory=list)
     untrained: torch.Tensor | None = None
+    _weights: Kept[RowPlan] = field(default_factory=Kept)
+    _shifts: dict[int, tuple[list[Dual | None], Shift]] = field(default_factory=dict)
 
     @property
     def width(self) -> int:
@@ -126,38 +133,69 @@ class Bucket:
         with torch.inference_mode(False):
             return torch.zeros(rows, columns, dtype=dtype or self.dtype, device=self.home)
 
-    @contextmanager
-    def row(self, tensor_of: Callable[[Exchanged], torch.Tensor | None], write: bool = False) -> Iterator[torch.Tensor]:
+    @cached_property
+    def parameters(self) -> list[Exchanged]:
+        """The parameter of each piece."""
+        return [piece.parameter for piece in self.pieces]
+
+    @cached_property
+    def block_sizes(self) -> torch.Tensor:
+        """The entries of each block, without the padding."""
+        sizes = np.full(self.blocks, BLOCK, np.int32)
+        for piece in self.pieces:
+            sizes[piece.blocks.stop - 1] -= -piece.span.size % BLOCK
+        return torch.from_numpy(sizes).to(self.home)
+
+    def row(
+        self, tensor_of: Callable[[Exchanged], torch.Tensor | None], write: bool = False
+    ) -> AbstractContextManager[torch.Tensor]:
         """Yield the pieces' entries of tensors with the shapes of their parameters, as a row of shape (1, width).
 
         The row is a view if it can be. Padding is zero, and so are the entries of a tensor that is None.
         """
+        return self.planned_row(list(map(tensor_of, self.parameters)), Kept(), write)
+
+    @contextmanager
+    def planned_row(
+        self, by_piece: list[torch.Tensor | None], kept: Kept[RowPlan], write: bool = False
+    ) -> Iterator[torch.Tensor]:
+        """Like `row`, given the tensor of each piece. `kept` has the plan of earlier calls."""
         first, last = self.pieces[0], self.pieces[-1]
-        if first.parameter is last.parameter and (t := tensor_of(first.parameter)) is not None:
+        if first.parameter is last.parameter and (t := by_piece[0]) is not None:
             order = first.parameter.order
             with tensors.piece(t, first.span.begin, last.span.end, order, self.dtype, write, self.home) as entries:
                 yield entries[None]
             return
-        row = self.zeros(1, self.width)
-        with ExitStack() as copies:
-            sources, columns = [], []
-            for piece in self.pieces:
-                t = tensor_of(piece.parameter)
-                if t is None:
-                    continue
-                vector = tensors.flat(t, piece.parameter.order, device=self.home)
-                if vector is None:
-                    sources.append(copies.enter_context(piece.entries(t, write, self.home)))
-                else:
-                    sources.append(vector[piece.span.entries])
-                columns.append(row[0, piece.columns])
-            tensors.copy_all(columns, sources)
-            yield row
+        plan = kept.get(by_piece, lambda: self._plan(by_piece))
+        row = plan.read()
+        with ExitStack() as stack:
+            copies = [
+                (row[piece.columns], stack.enter_context(piece.entries(t, write, self.home)))
+                for piece, t, vector in zip(self.pieces, by_piece, plan.vectors, strict=True)
+                if vector is None and t is not None
+            ]
+            for columns, copy in copies:
+                columns.copy_(copy)
+            yield row[None]
             if write:
-                tensors.copy_all(sources, columns)
+                plan.write(row)
+                for columns, copy in copies:
+                    copy.copy_(columns)
+
+    def _plan(self, by_piece: list[torch.Tensor | None]) -> RowPlan:
+        vectors = [piece.parameter.view(t, piece.span) for piece, t in zip(self.pieces, by_piece, strict=True)]
+        return RowPlan(vectors, [piece.columns for piece in self.pieces], self.dtype, self.home)
 
     def weights(self, write: bool = False) -> AbstractContextManager[torch.Tensor]:
-        return self.row(attrgetter("tensor"), write)
+        return self.planned_row([one.tensor for one in self.parameters], self._weights, write)
+
+    def shift(self, number: int, duals: list[Dual | None], change: torch.Tensor) -> None:
+        """Add a row to the dual variables of the layer `number`, of which each piece has one or None."""
+        if number not in self._shifts or self._shifts[number][0] != duals:
+            spans = [piece.span for piece, dual in zip(self.pieces, duals, strict=True) if dual]
+            self._shifts[number] = duals, Shift([dual for dual in duals if dual], spans)
+        columns = [piece.columns for piece, dual in zip(self.pieces, duals, strict=True) if dual]
+        self._shifts[number][1].apply(split(change[0], columns))
 
     def add_layer(self, gossip: Gossip, hood: Neighborhood, message: int) -> None:
         """Allocate a layer. The models of all agents must be equal."""

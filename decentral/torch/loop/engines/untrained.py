@@ -41,7 +41,7 @@ class Announcements:
     def find(self, bucket: Bucket) -> Array:
         """Unmask the entries that this rank has begun to train, and return their bitmap on the CPU.
 
-        On a GPU, the result is complete once the bucket has been sent.
+        On a GPU, the result is complete once the device has done its work up to here.
         """
         assert bucket.untrained is not None
         if bucket not in self._bitmaps:

@@ -8,6 +8,7 @@ from torch import Tensor
 from decentral.torch import tensors
 from decentral.torch.loop.model.overlap import unguarded
 from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.views import Kept
 
 ENTRIES = 32
 """At most so many evenly spaced entries of each parameter are compared."""
@@ -15,6 +16,9 @@ CHECK_EVERY = 4
 RECENT = 64
 """Every so many steps look for edits. One in the recent steps is a habit of the script, such as clamping."""
 NEVER = -(2**62)
+
+Views = dict[torch.device, tuple[list[str], list[int], list[Tensor]]]
+"""For each device, the names of its parameters, and the numbers and views of their compared entries."""
 
 
 @dataclass
@@ -33,18 +37,23 @@ class Edits:
     def __init__(self, parameters: ModelParameters):
         self._parameters = parameters
         self._marks: dict[torch.device, Marks] = {}
+        self._views = Kept[Views]()
 
     def _read(self) -> dict[torch.device, tuple[list[str], list[int], Tensor]]:
+        with unguarded():
+            by_device = self._views.get(list(self._parameters.exchanged.values()), self._make_views)
+        return {device: (names, lengths, torch.cat(views)) for device, (names, lengths, views) in by_device.items()}
+
+    def _make_views(self) -> Views:
         by_device: dict[torch.device, dict[str, Tensor]] = {}
-        with unguarded(), torch.no_grad():
-            for name, p in self._parameters.exchanged.items():
-                entries = _entries(p)
-                if entries is not None:
-                    by_device.setdefault(entries.device, {})[name] = entries
-            return {
-                device: (list(views), [view.numel() for view in views.values()], torch.cat(list(views.values())))
-                for device, views in by_device.items()
-            }
+        for name, p in self._parameters.exchanged.items():
+            entries = _entries(p)
+            if entries is not None:
+                by_device.setdefault(entries.device, {})[name] = entries
+        return {
+            device: (list(views), [view.numel() for view in views.values()], list(views.values()))
+            for device, views in by_device.items()
+        }
 
     def mark(self) -> None:
         """Take the present weights for those of the last step."""
@@ -95,7 +104,7 @@ def _entries(parameter: Tensor) -> Tensor | None:
         return None
     size = t.numel()
     stride = -(-size // ENTRIES) | 1  # An even one would read a single column of many matrices.
-    return t.as_strided((-(-size // stride),), (stride,))
+    return t.data.as_strided((-(-size // stride),), (stride,))
 
 
 def _names_where(holds: Tensor, marks: Marks) -> set[str]:

@@ -15,6 +15,7 @@ import torch
 from torch.utils._pytree import tree_leaves
 
 from decentral.errors import ConfigError
+from decentral.torch import views
 
 _ATTRIBUTES = ("grad", "requires_grad", "shape", "dtype", "device", "layout", "is_cuda", "is_leaf", "ndim", "_version")
 _WITHOUT_VALUES = {
@@ -93,6 +94,7 @@ class Overlap:
         The parameters must be in the order in which the engine updates them. Parameters whose use cannot be intercepted
         are completed at once.
         """
+        views.forget_all()  # They would count as other tensors that view the parameters.
         compiled = bool(torch._dynamo.convert_frame.input_codes.seen)  # compiled code reads memory directly
         exposed = [k for k, p in enumerate(pending) if compiled or self._scripted or not _can_be_guarded(p)]
         if exposed:

@@ -71,6 +71,7 @@ class Exchanged:
     def __init__(self, name: str, tensor: torch.Tensor, order: tensors.Order):
         self.name = name
         self.tensor = tensor
+        self.key = id(tensor)
         self.order = order
         self.dtype = tensors.working_type([tensor])
         self.home = tensors.home(tensor)
@@ -85,14 +86,12 @@ class Exchanged:
         with torch.inference_mode(False):
             return torch.zeros(size, dtype=dtype or self.dtype, device=self.home)
 
-    def whole_array(self, tensor: torch.Tensor) -> Array | None:
-        """Return all of a tensor that has this parameter's shape as one array for the kernels, or None if that needs a copy."""
-        vector = tensors.flat(tensor, self.order, self.dtype, self.home)
-        if vector is None:
-            return None
-        if self.gpu is None:
-            return vector.numpy()
-        return tensors.as_array(vector)
+    def view(self, tensor: torch.Tensor | None, span: Span) -> torch.Tensor | None:
+        """Return a range of a tensor with this parameter's shape, on the device of the state. None means that it has no view."""
+        vector = None if tensor is None else tensors.flat(tensor, self.order, device=self.home)
+        if vector is None or span.size == self.size:
+            return vector
+        return vector[span.entries]
 
     @contextmanager
     def array(self, tensor: torch.Tensor | None, span: Span, write: bool = False) -> Iterator[Array | None]:
@@ -149,6 +148,9 @@ class ModelParameters:
 
     def owns(self, parameter: torch.Tensor) -> bool:
         return id(parameter) in self._names
+
+    def owns_all(self, parameters: Iterable[torch.Tensor]) -> bool:
+        return self._names.keys() >= set(map(id, parameters))
 
     def name_of(self, parameter: torch.Tensor) -> str:
         """Return the name of a parameter, or an empty string if the model does not have it."""

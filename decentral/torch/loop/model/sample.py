@@ -61,11 +61,11 @@ def read(runs: list[Run]) -> list[torch.Tensor]:
     return values
 
 
-def as_vector(values: list[torch.Tensor]) -> Array:
-    """Join the results of `read`, as float32 on the CPU."""
+def joined(values: list[torch.Tensor]) -> torch.Tensor:
+    """Join the results of `read`, as float32."""
     if len({t.device for t in values}) > 1:
         values = [t.to(values[0].device) for t in values]
-    return torch.cat(values or [torch.zeros(0)]).float().cpu().numpy()
+    return torch.cat(values or [torch.zeros(0)]).float()
 
 
 def runs_of(parameters: dict[str, Exchanged]) -> list[Run]:

@@ -4,21 +4,35 @@ A rank that waits in a collective call still exchanges with its neighbors for so
 change there. They may also be unfit to send, because the script may have swapped in a moving average for an evaluation.
 """
 
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 from zlib import crc32
 
 import numpy as np
 import torch
+from torch.utils.hooks import RemovableHandle
 
 from decentral.state import Array
-from decentral.torch import tensors
+from decentral.torch import gpus, tensors
 from decentral.torch.loop.model import sample
 from decentral.torch.loop.model.parameters import Exchanged
 
 LastSent = Callable[[str], torch.Tensor]
 """A function of this type takes a parameter's name, and returns a new tensor with the value that the neighbors last received."""
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The sample of the weights followed by its marks, and the address and version of each sampled parameter."""
+
+    values: gpus.Download
+    stamps: list[tuple[int, int]]
+
+    def result(self) -> Array:
+        return self.values.result().numpy().reshape(2, -1)  # type: ignore[no-any-return]
 
 
 class Shadow:
@@ -37,6 +51,49 @@ class Shadow:
         self._copies: dict[str, torch.Tensor] = {}
         self._fingerprint: int | None = None  # It hashes the trained weights that were copied, or is None.
         self.before_step: Array | None = None
+        self._hook: RemovableHandle | None = None
+        self._early: Reading | None = None  # from the start of the last backward pass
+        self._unconfirmed: Reading | None = None  # from the last step, which has used the early one instead
+
+    def watch_backward(self) -> None:
+        """On a GPU, read the sample when the backward pass begins. `changes` then need not wait for the end of that pass."""
+        trained = [one.tensor for one in self._exchanged.values() if one.tensor.requires_grad]
+        if not (self._runs and trained and trained[-1].is_cuda):
+            return
+        own = weakref.ref(self)  # The model must not keep a training alive.
+
+        def read_early(_: torch.Tensor) -> None:
+            if not torch.compiler.is_compiling() and not gpus.is_capturing() and (shadow := own()):
+                shadow._early = shadow._read()
+
+        self._hook = trained[-1].register_post_accumulate_grad_hook(read_early)
+
+    def remove(self) -> None:
+        if self._hook is not None:
+            self._hook.remove()
+
+    def _read(self) -> Reading:
+        values = sample.joined([*sample.read(self._runs), *self._marks])
+        sampled = [run.parameter.tensor for run in self._runs]
+        return Reading(gpus.Download(values), [(tensors.address(p), p._version) for p in sampled])
+
+    def _now_and_marked(self) -> tuple[Array, Array]:
+        """Return the present sample and the marked one.
+
+        An early reading misses a later write through `.data`. That is reported a step late, and ends the early readings.
+        """
+        early, self._early = self._early, None
+        unconfirmed, self._unconfirmed = self._unconfirmed, None
+        if unconfirmed is not None and self.before_step is not None:
+            written, _ = unconfirmed.result()
+            if not np.array_equal(written, self.before_step, equal_nan=True):
+                self.remove()
+                return written, self.before_step
+        reading = self._read()
+        if early is not None and early.stamps == reading.stamps:
+            self._unconfirmed, reading = reading, early
+        now, marked = reading.result()
+        return now, marked
 
     @property
     def _parameters(self) -> dict[str, torch.Tensor]:
@@ -47,6 +104,7 @@ class Shadow:
 
         If `only` is given, only the sample of that parameter is renewed.
         """
+        self._early = None
         if only is None:
             self._marks = sample.read(self._runs)
             return
@@ -58,13 +116,13 @@ class Shadow:
         """Return how the last step has changed the sample, and then the script, by more than rounding."""
         if not self._runs:
             return sample.Changes()
-        runs = sample.read(self._runs)
-        now, marked = sample.as_vector([*runs, *self._marks]).reshape(2, -1)
+        now, marked = self._now_and_marked()
         step = sample.distance(self.before_step, marked)
         self.before_step = now
         if np.array_equal(now, marked):
             return sample.Changes(step, hash=crc32(now.data))
-        rounding = 4 * max(torch.finfo(dtype).eps for dtype in {torch.float32, *(run.dtype for run in runs)})
+        types = {torch.float32, *(run.parameter.tensor.dtype for run in self._runs)}
+        rounding = 4 * max(torch.finfo(dtype).eps for dtype in types)
         share = float(1 - np.isclose(now, marked, rtol=rounding, atol=0, equal_nan=True).mean())
         return sample.Changes(step, sample.distance(marked, now), share, crc32(now.data))
 
@@ -116,6 +174,7 @@ class Shadow:
         return state
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
+        self._early = self._unconfirmed = None
         self._marks = [mark.clone() for mark in state["marks"]]
         self._copies = {name: copy.clone() for name, copy in state["copies"].items()}
         self._fingerprint = state["fingerprint"]

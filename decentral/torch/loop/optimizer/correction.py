@@ -14,7 +14,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
 from decentral.torch.loop.model.parameters import Exchanged
 from decentral.torch.loop.optimizer import optimizers
-from decentral.torch.loop.optimizer.dual import Dual, Rule, shift
+from decentral.torch.loop.optimizer.dual import Dual, Rule, Shift
 from decentral.torch.loop.optimizer.optimizer_hooks import JOINED
 from decentral.torch.loop.optimizer.optimizers import Handle
 from decentral.torch.loop.optimizer.step_lengths import StepLengths
@@ -56,7 +56,7 @@ class Correction:
 
         An engine calls this when it starts. An optimizer is corrected by the first of the `rules` that accepts it.
         """
-        self._parameters = {id(one.tensor): one for one in parameters}
+        self._parameters = {one.key: one for one in parameters}
         self._ranks = ranks
         self._rules = rules
         earlier = self.duals
@@ -87,6 +87,11 @@ class Correction:
 
     def rule_for(self, optimizer: Any) -> Rule | None:
         return next((rule for rule in self._rules if rule.accepts(optimizer)), None)
+
+    def layer(self, parameters: list[Exchanged], number: int) -> list[Dual | None]:
+        """Return the dual variable with this number of each parameter, or None where it has fewer."""
+        missing = [None] * (number + 1)
+        return [[*self.duals[one.name].values(), *missing][number] for one in parameters]
 
     def all(self) -> list[tuple[str, Dual]]:
         """Return each dual variable with the label of its optimizer."""
@@ -126,7 +131,7 @@ class Correction:
             p = dual.parameter.tensor
             dual.progress.missed = max(dual.progress.missed, 0) + (p.grad is None)
             if p.grad is not None or (dual.progress.uneven and p.requires_grad):
-                groups[handle.group_numbers[id(p)]].append(dual)
+                groups[handle.group_numbers[dual.parameter.key]].append(dual)
         self._corrected = list(groups.values())
         for group in self._corrected:
             rate = handle.learning_rate(group[0].parameter.tensor)
@@ -139,12 +144,13 @@ class Correction:
     def correct_gradients(self, handle: Handle) -> None:
         """Add the dual variables of the current step to the gradients. A closure may compute these several times."""
         shared = tensors.overlapping([one.tensor.grad for one in self._parameters.values()])
+        is_shared = self.is_shared
         for group in self._corrected:
             for dual in group:
                 p = dual.parameter.tensor
                 if p.grad is None:
                     self._replace_gradient(p, torch.zeros_like(p))
-                elif id(p.grad) in shared or len(self.duals[dual.parameter.name]) > 1:
+                elif (shared and id(p.grad) in shared) or (is_shared and len(self.duals[dual.parameter.name]) > 1):
                     self._replace_gradient(p, p.grad.clone())  # another parameter or optimizer will read it
             assert group[0].rule is not None
             group[0].rule.before_step(group, handle, self._ranks)
@@ -161,7 +167,7 @@ class Correction:
                 assert group[0].rule is not None
                 group[0].rule.after_step(group, self._stepping)
             self._corrected = []
-            self._stepping.scalars.forget()
+            self._stepping.scalars.after_step()
         while self._replaced:
             p, gradient = self._replaced.pop()
             p.grad = gradient
@@ -201,7 +207,7 @@ class Correction:
         """
         for _, dual in self.all():
             for span in dual.parameter.spans if in_momentum else ():
-                shift([(dual, span, -dual.value[span.entries])])
+                Shift([dual], [span]).apply([-dual.value[span.entries]])
             dual.value.zero_()
             if dual.handle is not None and not in_momentum:  # the step counts were replaced too
                 dual.handle.scalars.forget()

@@ -6,6 +6,7 @@ depend on the kind of optimizer, which has a `Rule` for them.
 """
 
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -16,7 +17,7 @@ from decentral.algorithms.inner_dual import SLOWEST_FALL
 from decentral.kernels import primal_dual as passes
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
-from decentral.torch import gpus, tensors
+from decentral.torch import gpus, tensors, views
 from decentral.torch.loop.model.parameters import Exchanged, Span
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.optimizers import Handle, Moments
@@ -91,6 +92,11 @@ class Dual:
         """`value` and `mean_square`, for the kernels."""
         return tensors.as_array(self.value), tensors.as_array(self.mean_square)
 
+    @cached_property
+    def by_span(self) -> list[torch.Tensor]:
+        """`value`, in the spans of the parameter."""
+        return [self.value[span.entries] for span in self.parameter.spans]
+
     def statistic(self, name: str, size: int) -> torch.Tensor:
         """Return an entry of `statistics`, which starts as zeros."""
         if name not in self.statistics:
@@ -98,9 +104,7 @@ class Dual:
         return self.statistics[name]
 
     def moments(self) -> Moments:
-        if self.handle is None or self.rule is None or not self.handle.holds(self.parameter.tensor):
-            return Moments()
-        return self.rule.moments(self.handle, self.parameter.tensor)
+        return moments_of([self])[0]
 
     def end_round(self, gain_factor: float, parts: int = 1) -> None:
         """Compute `factor` and `reported` for an exchange, and reset the counters of optimizer steps.
@@ -147,7 +151,7 @@ class Dual:
         """
         for span in self.parameter.spans:
             value = self.value[span.entries]
-            shift([(self, span, (-share * tensors.total(value * counts, ranks)).to(value))])
+            Shift([self], [span]).apply([(-share * tensors.total(value * counts, ranks)).to(value)])
 
     def state_dict(self) -> dict[str, Any]:
         return self.tensors() | {"order": self.parameter.order, "progress": dict(vars(self.progress))}
@@ -166,35 +170,66 @@ class Dual:
         return dual
 
 
-def shift(changes: list[tuple[Dual, Span, torch.Tensor]]) -> None:
-    """Add changes to ranges of dual variables, and also to the optimizers' momentum buffers, which include them."""
-    additions = Additions()
-    for dual, span, change in changes:
-        additions.add(dual.value, None, span, change, 1.0)
-        moments = dual.moments()
-        if moments.first is not None:
-            additions.add(moments.first, dual.parameter.order, span, change, moments.carry)
-    additions.finish()
+def moments_of(duals: Sequence[Dual | None]) -> list[Moments]:
+    """Return the optimizer's state for each dual variable. Those of one parameter group are looked up together."""
+    found = [Moments()] * len(duals)
+    alike: dict[tuple[Rule, Handle, int], dict[int, torch.Tensor]] = defaultdict(dict)
+    for k, dual in enumerate(duals):
+        if dual and dual.handle and dual.rule and dual.parameter.key in dual.handle.group_numbers:
+            alike[dual.rule, dual.handle, dual.handle.group_numbers[dual.parameter.key]][k] = dual.parameter.tensor
+    for (rule, handle, _), parameters in alike.items():
+        if handle.optimizer is not None:
+            for k, moments in zip(parameters, rule.moments(handle, list(parameters.values())), strict=True):
+                found[k] = moments
+    return found
 
 
-class Additions:
-    """Adds vectors to ranges of many tensors, in few launches."""
+class Shift:
+    """Adds changes to ranges of dual variables, and also to the optimizers' momentum buffers, which include them."""
 
-    def __init__(self) -> None:
-        self._waiting: dict[float, list[tuple[torch.Tensor, torch.Tensor]]] = defaultdict(list)
+    def __init__(self, duals: list[Dual], spans: list[Span]):
+        self._duals = duals
+        self._values = [dual.value[span.entries] for dual, span in zip(duals, spans, strict=True)]
+        self._ranges = [(dual.parameter, span) for dual, span in zip(duals, spans, strict=True)]
+        self._firsts = views.Kept[list[torch.Tensor | None]]()
 
-    def add(self, t: torch.Tensor, order: tensors.Order, span: Span, term: torch.Tensor, factor: float) -> None:
-        vector = tensors.flat(t, order, device=term.device)
-        if vector is not None:
-            self._waiting[factor].append((vector[span.entries], term))
+    def apply(self, changes: list[torch.Tensor]) -> None:
+        if not changes:
             return
-        with tensors.piece(t, span.begin, span.end, order, write=True) as entries:
-            entries.add_(term.to(entries.device), alpha=factor)
+        pairs = zip(changes, self._values, strict=True)
+        changes = [change if change.device == value.device else change.to(value.device) for change, value in pairs]
+        torch._foreach_add_(self._values, changes)
+        every = moments_of(self._duals)
+        firsts = [moments.first for moments in every]
+        vectors = self._firsts.get(firsts, lambda: _vectors(firsts, self._ranges))
+        _add(firsts, vectors, self._ranges, changes, [moments.carry for moments in every])
 
-    def finish(self) -> None:
-        for factor, pairs in self._waiting.items():
-            targets, terms = zip(*pairs, strict=True)
-            torch._foreach_add_(targets, terms, alpha=factor)
+
+Ranges = list[tuple[Exchanged, Span]]
+
+
+def _vectors(targets: Sequence[torch.Tensor | None], ranges: Ranges) -> list[torch.Tensor | None]:
+    return [parameter.view(t, span) for t, (parameter, span) in zip(targets, ranges, strict=True)]
+
+
+def _add(
+    targets: Sequence[torch.Tensor | None],
+    vectors: list[torch.Tensor | None],
+    ranges: Ranges,
+    terms: list[torch.Tensor],
+    factors: list[float],
+) -> None:
+    """Add multiples of `terms` to ranges of the targets. Those that have `_vectors` share their launches."""
+    alike: dict[float, dict[int, torch.Tensor]] = defaultdict(dict)
+    for k, (t, vector) in enumerate(zip(targets, vectors, strict=True)):
+        if vector is not None:
+            alike[factors[k]][k] = vector
+        elif t is not None:
+            parameter, span = ranges[k]
+            with tensors.piece(t, span.begin, span.end, parameter.order, write=True) as entries:
+                entries.add_(terms[k].to(entries.device), alpha=factors[k])
+    for factor, found in alike.items():
+        torch._foreach_add_(list(found.values()), [terms[k] for k in found], alpha=factor)
 
 
 class Rule:
@@ -209,9 +244,9 @@ class Rule:
     def accepts(self, optimizer: Any) -> bool:
         raise NotImplementedError
 
-    def moments(self, handle: Handle, p: torch.Tensor) -> Moments:
-        """Return what the method may know of the optimizer's state."""
-        return Moments()
+    def moments(self, handle: Handle, parameters: list[torch.Tensor]) -> list[Moments]:
+        """Return what the method may know of the optimizer's state, for parameters of one group."""
+        return [Moments()] * len(parameters)
 
     def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
         """Add the dual variables of one parameter group to the gradients. `ranks` is the number of ranks that train."""
@@ -228,21 +263,21 @@ class Rule:
 def add_to_gradients(duals: list[Dual], handle: Handle) -> None:
     """Add the dual variables of one parameter group to the gradients, which become dense."""
     sign = handle.sign(duals[0].parameter.tensor)
-    additions = Additions()
     for dual in duals:
         p = dual.parameter.tensor
         p.grad = p.grad.to_dense()
-        for span in dual.parameter.spans:
-            additions.add(p.grad, dual.parameter.order, span, dual.value[span.entries], sign)
-    additions.finish()
+    ranges = [(dual.parameter, span) for dual in duals for span in dual.parameter.spans]
+    gradients = [parameter.tensor.grad for parameter, _ in ranges]
+    values = [value for dual in duals for value in dual.by_span]
+    _add(gradients, _vectors(gradients, ranges), ranges, values, [sign] * len(ranges))
 
 
 class SGDRule(Rule):
     def accepts(self, optimizer: Any) -> bool:
         return isinstance(optimizer, torch.optim.SGD)
 
-    def moments(self, handle: Handle, p: torch.Tensor) -> Moments:
-        return handle.moments(p)
+    def moments(self, handle: Handle, parameters: list[torch.Tensor]) -> list[Moments]:
+        return handle.moments(parameters)
 
 
 class AdamRule(Rule):
@@ -255,8 +290,8 @@ class AdamRule(Rule):
     def accepts(self, optimizer: Any) -> bool:
         return optimizers.is_adam(optimizer)
 
-    def moments(self, handle: Handle, p: torch.Tensor) -> Moments:
-        return handle.moments(p)
+    def moments(self, handle: Handle, parameters: list[torch.Tensor]) -> list[Moments]:
+        return handle.moments(parameters)
 
     def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
         optimizer = handle.optimizer
@@ -264,17 +299,17 @@ class AdamRule(Rule):
         group = handle.group_of(first.tensor)
         beta1, beta2 = map(handle.scalars.read, group["betas"])
         decay = optimizers.coupled_decay(optimizer, group, handle.scalars)
+        duals = [dual for dual in duals if not dual.parameter.tensor.grad.is_sparse]  # Adam raises its own error.
+        states = handle.states_of([dual.parameter.tensor for dual in duals])
+        counts = [state.get("step", 0) for state in states]
+        steps = handle.scalars.read_many(counts)
+        if optimizers.is_stock(optimizer):
+            handle.scalars.expect_step(counts)
         alike = defaultdict(list)
-        for dual in duals:
-            parameter = dual.parameter
-            if parameter.tensor.grad.is_sparse:  # Adam raises its own error
-                continue
+        for dual, state, step in zip(duals, states, steps, strict=True):
             dual.progress.weight = beta2 * dual.progress.weight + 1 - beta2
-            state = optimizer.state.get(parameter.tensor) or {}
-            moment = None
-            if beta1:
-                moment = state.get("exp_avg")
-            alike[handle.scalars.read(state.get("step", 0)), parameter.gpu, parameter.dtype].append((dual, moment))
+            moment = state.get("exp_avg") if beta1 else None
+            alike[step, dual.parameter.gpu, dual.parameter.dtype].append((dual, moment))
         for (step, gpu, _), pairs in alike.items():
             unbias = 1 - beta1 ** (step + 1)
             with gpus.using(gpu):
@@ -286,7 +321,7 @@ class AdamRule(Rule):
             out.zero_()
             return
         with dual.parameter.array(moments.second, span) as second:
-            passes.gain(second, dual.arrays[1][span.blocks], tensors.as_array(out), *self.scales(dual, moments))
+            passes.gain(second, dual.arrays[1][span.blocks], tensors.as_array(out), None, *self.scales(dual, moments))
 
     def scales(self, dual: Dual, moments: Moments) -> tuple[float, float]:
         """Return the two numbers that `primal_dual.gain` takes."""
@@ -298,17 +333,20 @@ def _correct(pairs: list[tuple[Dual, torch.Tensor | None]], numbers: passes.Numb
     arrays: list[Array | None] = []
     for dual, moment in pairs:
         parameter = dual.parameter
+        if not parameter.size:
+            continue
         value, mean_square = dual.arrays
-        g = parameter.whole_array(parameter.tensor.grad)
+        layout = parameter.order, parameter.dtype, parameter.home
+        g = views.borrowed(parameter.tensor.grad, *layout)
         x: Array | None = value  # It is not read without a decay.
         if numbers.decay:
-            x = parameter.whole_array(parameter.tensor)
+            x = views.borrowed(parameter.tensor, *layout)
         m = None
         if moment is not None:
-            m = parameter.whole_array(moment)
+            m = views.borrowed(moment, *layout)
         if g is None or x is None or (m is None and moment is not None):
             _correct_through_copies(dual, moment, numbers)
-        elif parameter.size:
+        else:
             arrays += [g, x, value, m, mean_square]
     if arrays:
         passes.correct_all(numbers, *arrays)

@@ -39,7 +39,10 @@ class MuonRule(Rule):
     def accepts(self, optimizer: Any) -> bool:
         return isinstance(optimizer, torch.optim.Muon)
 
-    def moments(self, handle: Handle, p: torch.Tensor) -> Moments:
+    def moments(self, handle: Handle, parameters: list[torch.Tensor]) -> list[Moments]:
+        return [self._moments(handle, p) for p in parameters]
+
+    def _moments(self, handle: Handle, p: torch.Tensor) -> Moments:
         state = handle.optimizer.state.get(p) or {}
         if "momentum_buffer" not in state:
             return Moments()

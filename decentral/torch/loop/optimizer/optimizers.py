@@ -13,7 +13,7 @@ from typing import Any
 
 import torch
 
-from decentral.torch import tensors
+from decentral.torch import gpus, tensors
 
 Group = dict[str, Any]
 
@@ -67,27 +67,60 @@ class Scalars:
     """A cache of the step counts and hyperparameters of an optimizer, which may be tensors on a GPU.
 
     Reading such a tensor waits for the GPU. So all are read with one copy, and are remembered until one of them changes.
+    Step counts are predicted, and the prediction is compared with them a step later.
     """
 
     def __init__(self, optimizer: Any):
         self._optimizer = weakref.ref(optimizer)
         self._known: dict[int, _Reading] = {}
+        self._counting: set[int] = set()  # the ids of the counts that the current step increments
+        self._predictions: list[tuple[list[float], gpus.Download]] = []
 
     def read(self, value: float | torch.Tensor) -> float:
         """Return `float(value)` for one of the optimizer's scalars."""
         if not isinstance(value, torch.Tensor):
             return float(value)
         known = self._known.get(id(value))
-        if known is None or not (value.is_inference() or known.version == value._version):
+        if known is None or not (known.version is None or known.version == value._version):
             self._read_all()
         return self._known[id(value)].number
 
+    def read_many(self, values: list[Any]) -> list[float]:
+        readings = map(self._known.get, map(id, values))
+        return [
+            known.number if known and (known.version is None or known.version == value._version) else self.read(value)
+            for value, known in zip(values, list(readings), strict=True)
+        ]
+
+    def expect_step(self, counts: list[Any]) -> None:
+        """Note that the coming step adds 1 to these counts, which have just been read."""
+        self._counting.update(map(id, counts))
+
+    def after_step(self) -> None:
+        """Keep only the expected counts, because a compiled step does not update autograd's version counters."""
+        counted = {key: known for key, known in self._known.items() if key in self._counting and not known.tensor.ndim}
+        self.forget()
+        self._known = counted
+        for known in counted.values():
+            known.number += 1
+            if known.version is not None:
+                known.version = known.tensor._version
+        for device in {known.tensor.device for known in counted.values()}:
+            alike = [known for known in counted.values() if known.tensor.device == device]
+            counts = gpus.Download(torch.stack([known.tensor for known in alike]))
+            self._predictions.append(([known.number for known in alike], counts))
+
     def forget(self) -> None:
-        """Clear the cache after a step, because a compiled one does not update autograd's version counters."""
         self._known = {}
+        self._counting = set()
+        self._predictions = []
 
     def forget_settings(self) -> None:
         """Keep only the step counts. A script may write the others through `.data`, which no version counter shows."""
+        predictions, self._predictions = self._predictions, []
+        if any(numbers != counts.result().tolist() for numbers, counts in predictions):
+            self.forget()
+        self._counting = set()
         for value in _settings_of(self._optimizer()):
             self._known.pop(id(value), None)
 
@@ -99,21 +132,18 @@ class Scalars:
             if isinstance(value, torch.Tensor):
                 by_device[value.device].append(value)
         self._known = {}
+        self._predictions = []
         for scalars in by_device.values():
             numbers = torch.cat([t.reshape(1) for t in scalars]).tolist()
             for t, number in zip(scalars, numbers, strict=True):
-                self._known[id(t)] = _Reading(t, _version(t), float(number))
+                self._known[id(t)] = _Reading(t, None if t.is_inference() else t._version, float(number))
 
 
-@dataclass
+@dataclass(slots=True)
 class _Reading:
     tensor: torch.Tensor  # The reference keeps its id from being reused.
-    version: int
+    version: int | None  # An inference tensor has none.
     number: float
-
-
-def _version(t: torch.Tensor) -> int:
-    return 0 if t.is_inference() else t._version
 
 
 def _settings_of(optimizer: Any) -> Iterator[Any]:
@@ -148,7 +178,7 @@ def coupled_decay(optimizer: Any, group: Group, scalars: Scalars) -> float:
     return scalars.read(group["weight_decay"])
 
 
-@dataclass
+@dataclass(slots=True)
 class Moments:
     """An optimizer's state for one parameter after a step, in the symbols of `algorithms/primal_dual.py`.
 
@@ -165,18 +195,24 @@ class Moments:
     scale: float = 0.0
 
 
-def moments(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalars) -> Moments:
-    """Return the moments of Adam or SGD."""
-    state = optimizer.state.get(p) or {}
-    if not is_adam(optimizer):
-        momentum = scalars.read(group["momentum"])
-        scale = (1 - momentum) / (1 - group["dampening"]) if momentum and group["dampening"] < 1 else 1.0
-        return Moments(state.get("momentum_buffer"), 1 / scale if scale else 0.0, None, scale)
-    if not (step := scalars.read(state.get("step", 0))) or "exp_avg_sq" not in state:
-        return Moments()
+def _moments_of_sgd(group: Group, states: list[dict[str, Any]], scalars: Scalars) -> list[Moments]:
+    momentum = scalars.read(group["momentum"])
+    scale = (1 - momentum) / (1 - group["dampening"]) if momentum and group["dampening"] < 1 else 1.0
+    carry = 1 / scale if scale else 0.0
+    return [Moments(state.get("momentum_buffer"), carry, None, scale) for state in states]
+
+
+def _moments_of_adam(group: Group, states: list[dict[str, Any]], scalars: Scalars) -> list[Moments]:
+    steps = scalars.read_many([state.get("step", 0) for state in states])
     beta1, beta2 = map(scalars.read, group["betas"])
-    second = state["max_exp_avg_sq" if group.get("amsgrad") else "exp_avg_sq"]
-    return Moments(state["exp_avg"], 1 - beta1**step, second, 1 / math.sqrt(1 - beta2**step))
+    second = "max_exp_avg_sq" if group.get("amsgrad") else "exp_avg_sq"
+    scales = {step: 1 / math.sqrt(1 - beta2**step) for step in set(steps) if step}
+    return [
+        Moments(state["exp_avg"], 1 - beta1**step, state[second], scales[step])
+        if step and "exp_avg_sq" in state
+        else Moments()
+        for state, step in zip(states, steps, strict=True)
+    ]
 
 
 def _rectification(beta2: float, step: float) -> float:
@@ -217,15 +253,13 @@ class Handle:
 
     def read_groups(self) -> list[int]:
         """Reread the parameter groups, which `add_param_group` may have changed, and return the ids of their parameters."""
-        groups = enumerate(self.optimizer.param_groups)
-        self.group_numbers = {id(p): number for number, group in groups for p in group["params"]}
+        self.group_numbers = {}
+        for number, group in enumerate(self.optimizer.param_groups):
+            self.group_numbers |= dict.fromkeys(map(id, group["params"]), number)
         return list(self.group_numbers)
 
     def group_of(self, p: torch.Tensor) -> Group:
         return self.optimizer.param_groups[self.group_numbers[id(p)]]  # type: ignore[no-any-return]
-
-    def holds(self, p: torch.Tensor) -> bool:
-        return self.optimizer is not None and id(p) in self.group_numbers
 
     def learning_rate(self, p: torch.Tensor) -> float:
         """Return the learning rate of a parameter's coming step, or 1 for an optimizer that has none."""
@@ -243,5 +277,10 @@ class Handle:
             return -1.0
         return 1.0
 
-    def moments(self, p: torch.Tensor) -> Moments:
-        return moments(self.optimizer, self.group_of(p), p, self.scalars)
+    def states_of(self, parameters: list[torch.Tensor]) -> list[dict[str, Any]]:
+        return [state or {} for state in map(self.optimizer.state.get, parameters)]
+
+    def moments(self, parameters: list[torch.Tensor]) -> list[Moments]:
+        """Return the moments of Adam or SGD for parameters of one group."""
+        moments_of = _moments_of_adam if is_adam(self.optimizer) else _moments_of_sgd
+        return moments_of(self.group_of(parameters[0]), self.states_of(parameters), self.scalars)

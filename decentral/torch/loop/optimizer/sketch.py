@@ -6,7 +6,7 @@ all ranks. To save memory, all chunks use the same signs, and further signs on t
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache, lru_cache
 from zlib import crc32
 
@@ -16,13 +16,15 @@ from torch import Tensor
 
 from decentral import kernels
 from decentral.state import Array
-from decentral.torch import sharding, tensors
+from decentral.torch import sharding, tensors, views
 from decentral.torch.loop.ranks.job import CLIP_MESSAGE
 
 LENGTH = CLIP_MESSAGE - 2
 """The entries of a sketch. The norm has a standard error of 1/√(2 LENGTH). A prime spreads a matrix's column over all."""
 CHUNKS_AT_ONCE = 16
 """A GPU folds chunks of equal length together, until they have the entries of this many full chunks."""
+
+CPU = torch.device("cpu")
 
 Place = tuple[int, int]
 """The number of a chunk's first entry, and its weight."""
@@ -31,18 +33,24 @@ Place = tuple[int, int]
 def sketch_of(gradients: list[tuple[int, Tensor]]) -> Array:
     """Return the sketch of these gradients, each of which comes with the number of its first entry."""
     by_device = defaultdict(list)
-    for start, gradient in gradients:
-        by_device[gradient.device].append((start, gradient))
+    for pair in gradients:
+        by_device[pair[1].device].append(pair)
     sketch = np.zeros(LENGTH, np.float32)
     for device, on_device in by_device.items():
-        fold = _fold_in_batches
-        if device.type == "cpu" and kernels.training is not None:
-            fold = _fold_compiled
-        places, sums = fold(_chunks(on_device))
-        if places:
-            columns, factors = _combination(tuple(places), device)
-            sketch += (torch.cat(sums).gather(1, columns) * factors).sum(dim=0).cpu().numpy()
+        sketch += sketch_on(device, on_device).cpu().numpy()
     return sketch
+
+
+def sketch_on(device: torch.device, gradients: list[tuple[int, Tensor]]) -> Tensor:
+    """Like `sketch_of` for the gradients of one device, where the result stays."""
+    if device.type == "cpu" and kernels.training is not None:
+        places, sums = _fold_compiled(gradients)
+    else:
+        places, sums = _fold_in_batches(_chunks(gradients))
+    if not places:
+        return torch.zeros(LENGTH, dtype=torch.float32, device=device)
+    columns, factors = _combination(tuple(places), device)
+    return (torch.cat(sums).gather(1, columns) * factors).sum(dim=0)
 
 
 def _chunks(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Tensor]]:
@@ -54,25 +62,39 @@ def _chunks(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Tensor
             size = max(gradient.shape[gradient.placements[-1].dim], 1)
             start += mesh.get_coordinate()[-1] * math.ceil(size / shards) * (gradient.numel() // size)
         vector = tensors.flat(gradient)
+        chunks: Iterable[Tensor]
         if vector is None:
             chunks = tensors.chunks(tensors.local(gradient).to_dense())
-        else:
+        elif vector.shape[0] > tensors.CHUNK:
             chunks = vector.split(tensors.CHUNK)
+        else:
+            chunks = [vector]
         for chunk in chunks:
-            if chunk.numel():
+            if size := chunk.shape[0]:
                 yield (start, shards), chunk
-            start += chunk.numel()
+                start += size
 
 
-def _fold_compiled(chunks: Iterator[tuple[Place, Tensor]]) -> tuple[list[Place], list[Tensor]]:
+def _fold_compiled(gradients: list[tuple[int, Tensor]]) -> tuple[list[Place], list[Tensor]]:
     """Return the places of the chunks, and matrices that have a row of `LENGTH` sums for each."""
-    signs = _signs(torch.device("cpu")).numpy()
+    signs = _signs(CPU).numpy()
     places, sums = [], []
-    for place, chunk in chunks:
+    for place, entries in _arrays(gradients):
         places.append(place)
         sums.append(np.zeros(LENGTH, np.float32))
-        kernels.training.fold(chunk.float().numpy(), signs[: chunk.numel()], sums[-1])
+        kernels.training.fold(entries, signs[: entries.size], sums[-1])
     return places, [torch.from_numpy(np.array(sums))]
+
+
+def _arrays(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Array]]:
+    """Yield the chunks of gradients on the CPU, as arrays of float32."""
+    for start, gradient in gradients:
+        whole = views.borrowed(gradient, None, torch.float32, CPU) if type(gradient) is Tensor else None
+        if whole is None:
+            yield from ((place, chunk.float().numpy()) for place, chunk in _chunks([(start, gradient)]))
+            continue
+        for begin in range(0, whole.size, tensors.CHUNK):
+            yield (start + begin, 1), whole[begin : begin + tensors.CHUNK]
 
 
 def _fold_in_batches(chunks: Iterator[tuple[Place, Tensor]]) -> tuple[list[Place], list[Tensor]]:
@@ -82,9 +104,8 @@ def _fold_in_batches(chunks: Iterator[tuple[Place, Tensor]]) -> tuple[list[Place
     for batch in _batches(chunks):
         places += [place for place, _ in batch]
         first = batch[0][1]
-        size = len(first)
-        padded = first.new_zeros(len(batch), size + -size % LENGTH)
-        torch._foreach_copy_(padded[:, :size].unbind(), [chunk for _, chunk in batch])
+        padding = first.new_zeros(-len(first) % LENGTH)
+        padded = torch.cat([part for _, chunk in batch for part in (chunk, padding)]).view(len(batch), -1)
         padded *= _signs(first.device)[: padded.shape[1]]
         sums.append(padded.view(len(batch), -1, LENGTH).sum(dim=1, dtype=torch.float32))
     return places, sums
@@ -94,9 +115,9 @@ def _batches(chunks: Iterator[tuple[Place, Tensor]]) -> Iterator[list[tuple[Plac
     """Group the chunks by their length and type."""
     waiting = defaultdict(list)
     for place, chunk in chunks:
-        kind = chunk.numel(), chunk.dtype
+        kind = chunk.shape, chunk.dtype
         waiting[kind].append((place, chunk))
-        if len(waiting[kind]) * chunk.numel() >= CHUNKS_AT_ONCE * tensors.CHUNK:
+        if len(waiting[kind]) * chunk.shape[0] >= CHUNKS_AT_ONCE * tensors.CHUNK:
             yield waiting.pop(kind)
     yield from waiting.values()
 
@@ -110,7 +131,7 @@ def _signs(device: torch.device) -> Tensor:
 @lru_cache(maxsize=4)
 def _combination(places: tuple[Place, ...], device: torch.device) -> tuple[Tensor, Tensor]:
     """Return which sum of each chunk goes to each entry of the sketch, and the factor on it."""
-    signs = _signs(torch.device("cpu")).numpy()
+    signs = _signs(CPU).numpy()
     columns = np.empty((len(places), LENGTH), np.int64)
     factors = np.empty((len(places), LENGTH), np.float32)
     for row, (start, weight) in enumerate(places):

@@ -8,6 +8,7 @@ is not passed on. A step later, the neighbors tell whether their gradients were 
 limit for a spike rises, until its rare labels are within it.
 """
 
+import math
 from dataclasses import dataclass, field
 from statistics import median_low
 
@@ -53,16 +54,22 @@ class SpikeGuard:
     unexplained: dict[int, float] = field(default_factory=dict)
     spread: float = 1.0
 
+    def spike(self, step: int, age: int) -> float:
+        """Return the norm above which a gradient counts as common to all ranks. The arguments are those of `judge`."""
+        if not self.norms or len(self.norms) < min(step, OBSERVED):
+            return math.inf
+        usual = median_low(self.norms[-WINDOW:])
+        earlier = median_low(self.norms[:-age][-WINDOW:] or self.norms[:1])
+        return MARGIN * self.spread * min(usual, earlier)
+
     def judge(self, step: int, norm: float, age: int) -> Verdict:
         """Record a finite norm. The other ranks' gradients are up to `age` steps old."""
         verdict = Verdict()
         ratio = 1.0
         if self.norms:
             ratio = norm / median_low(self.norms[-WINDOW:])
-            earlier_ratio = norm / median_low(self.norms[:-age][-WINDOW:] or self.norms[:1])
-            limit = MARGIN * self.spread
-            if len(self.norms) >= min(step, OBSERVED):
-                verdict = Verdict(is_common=max(ratio, earlier_ratio) > limit, is_passed_on=ratio <= limit)
+            if (spike := self.spike(step, age)) < math.inf:
+                verdict = Verdict(is_common=norm > spike, is_passed_on=ratio <= MARGIN * self.spread)
         if norm:
             self.norms = [*self.norms, norm][-WINDOW - age :]
         self.ratios = dict([*self.ratios.items(), (step % STEPS, ratio)][-REPORTED:])
