@@ -1,6 +1,6 @@
 /* Fused kernels for the passes of the primal-dual method. primal_dual.py defines them and describes their arguments;
  * inner_dual.py defines `inner_step` and `inner_pull`, and entry_gains.py `inner_gains`. `fold` makes the sketch of
- * torch/loop/optimizer/clipping.py: it adds entry k, with its sign, to entry k mod length of the sums.
+ * torch/loop/optimizer/sketch.py: it adds entry k, with its sign, to entry (start + k) mod length, and multiplies by the factors.
  *
  * The elementwise operations are those of the NumPy code, in its order; only the sums over a block are ordered differently.
  * Compile with -ffp-contract=off. Results depend neither on the vector width nor on the number of threads.
@@ -17,6 +17,7 @@
 enum { BLOCK = 256, STRIP = 64 }; /* entries */
 enum { PER_WORD = 8, WORDS = BLOCK / PER_WORD, NEUTRAL = 11, LARGEST_CODE = 15, WHOLE_BLOCK = -1 }; /* see entry_gains.py */
 static const double LOWEST_LIMIT = 0x1.6a09e667f3bcdp-11, RELAY = 0.9, WITHDRAWN = -0x1p-120;
+enum { LONGEST_SKETCH = 1024 };
 enum { AHEAD = 1024 };            /* bytes */
 enum { SHORT = 1 << 16, PER_THREAD = 1 << 20 }; /* entries of all arrays: too few to release the GIL; enough to start a thread */
 
@@ -174,15 +175,21 @@ CLONES static void fold_rows(const float *restrict entries, const int8_t *restri
 }
 
 FUNCTION(fold) {
-    const float *entries;
+    const float *entries, *factors;
     const int8_t *signs;
-    float *sums;
-    int64_t n = ANY, length = ANY;
-    TAKE(ARGUMENT('f', 0, entries, &n), ARGUMENT('b', 0, signs, &n), ARGUMENT('f', WRITTEN, sums, &length));
-    NEED(length > 0, "sums must have entries");
-    PyThreadState *state = PyEval_SaveThread();
+    float *out;
+    int64_t start, n = ANY, most = ANY, length = ANY;
+    TAKE(ARGUMENT('f', 0, entries, &n), ARGUMENT('b', 0, signs, &most), IN(start), ARGUMENT('f', 0, factors, &length),
+         ARGUMENT('f', WRITTEN, out, &length));
+    NEED(0 < length && length <= LONGEST_SKETCH, "out must have 1 to 1,024 entries");
+    NEED(n <= most && start >= 0, "give a sign for each entry, and a start that is not negative");
+    float sums[LONGEST_SKETCH] = {0};
+    PyThreadState *state = n > SHORT ? PyEval_SaveThread() : NULL;
     fold_rows(entries, signs, sums, n, length);
-    PyEval_RestoreThread(state);
+    if (state) PyEval_RestoreThread(state);
+    const int64_t first = start % length;
+    for (int64_t i = first; i < length; i++) out[i] = sums[i - first] * factors[i];
+    for (int64_t i = 0; i < first; i++) out[i] = sums[i - first + length] * factors[i];
     return done(call, none());
 }
 

@@ -1,12 +1,10 @@
 """Views of many tensors that a step needs again and again. To make them anew would take longer than to compute on them."""
 
-import ctypes
 import weakref
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any
 
-import numpy as np
 import torch
 from torch import Tensor
 
@@ -14,6 +12,7 @@ from decentral.kernels import gpu
 from decentral.state import Array
 from decentral.torch import tensors
 
+PLAIN = frozenset((Tensor, torch.nn.Parameter))
 _every: weakref.WeakSet[Kept[Any]] = weakref.WeakSet()
 
 
@@ -29,10 +28,12 @@ class Kept[T]:
         _every.add(self)
 
     def get(self, viewed: Sequence[Tensor | None], make: Callable[[], T]) -> T:
-        are_dense = [t is not None and t.layout == torch.strided for t in viewed]
-        dense = [getattr(t, "_local_tensor", t) for t, is_dense in zip(viewed, are_dense, strict=True) if is_dense]
+        present = [t for t in viewed if t is not None]
+        if not PLAIN.issuperset(map(type, present)):
+            present = list(map(tensors.local, present))
+        dense = [t for t in present if t.layout is torch.strided]
         addresses = list(map(tensors.pointer, dense))
-        places = are_dense, addresses, list(map(Tensor.stride, dense))
+        places = [t is None for t in viewed], addresses, list(map(Tensor.stride, dense))
         if places != self._places or not all(addresses):  # A subclass that wraps other tensors has no address.
             self.forget()
             with torch.inference_mode(False):
@@ -51,23 +52,22 @@ def forget_all() -> None:
 
 
 def borrowed(t: Tensor, order: tensors.Order, dtype: torch.dtype, device: torch.device) -> Array | None:
-    """Return `tensors.flat` as an array for the kernels, or None if that is None. The array does not keep t alive."""
+    """Return `tensors.flat` as an array for the kernels, or None if that is None. The array need not keep t alive."""
     vector: Tensor | None = t
-    is_plain = type(t) is Tensor and t.layout == torch.strided and t.dtype == dtype and t.device == device
-    if order is not None or not (is_plain and t.is_contiguous()):
+    is_plain = type(t) is Tensor and t.layout is torch.strided and t.dtype is dtype and t.device == device
+    if order is not None or not is_plain or t.requires_grad or not t.is_contiguous():
         vector = tensors.flat(t, order, dtype, device)
     if vector is None:
         return None
-    return _array_at(vector.data_ptr(), vector.nbytes, dtype, device)
+    if vector.is_cuda:
+        return _array_at(vector.data_ptr(), vector.nbytes, dtype, device)
+    array: Array = vector.numpy().ravel()
+    return array if array.flags.aligned else None
 
 
 @lru_cache(maxsize=1 << 13)
-def _array_at(address: int, nbytes: int, dtype: torch.dtype, device: torch.device) -> Array | None:
-    """The allocators give the gradients of each step the same few addresses."""
-    if address % dtype.itemsize:
-        return None
-    if device.type == "cpu":
-        return np.frombuffer((ctypes.c_char * nbytes).from_address(address), tensors.numpy_type(dtype))
+def _array_at(address: int, nbytes: int, dtype: torch.dtype, device: torch.device) -> Array:
+    """PyTorch's allocator gives the gradients of each step the same few addresses on a GPU."""
     cupy = gpu.cupy()
     pointer = cupy.cuda.MemoryPointer(cupy.cuda.UnownedMemory(address, nbytes, None, device.index), 0)
     shape, strides = (nbytes // dtype.itemsize,), (dtype.itemsize,)

@@ -56,6 +56,8 @@ class Selections:
 class Mark:
     """Identifies the gradient that a parameter has now."""
 
+    __slots__ = ("_gradient", "_version", "parameter")
+
     def __init__(self, parameter: Tensor):
         self.parameter = parameter
         gradient = parameter.grad

@@ -224,7 +224,7 @@ class Clipping:
         # The factor leaves out an overflow, because the GradScaler of another rank would not skip a step with NaN.
         factor = max_norm / (estimate.norm + device_clipping.EPSILON)
         if factor < 1 and gradients:
-            torch._foreach_mul_(gradients, factor)
+            _scale(gradients, factor)
         self._calls.mark(parameters)
         self._calls.record(parameters, estimate.norm, estimate.returned, max_norm)
         device = torch.device("cpu")
@@ -427,6 +427,13 @@ class Clipping:
                 f"step {now.steps + 1}: the gradient of rank {self._job.world.rank} is not finite, so "
                 f"clip_grad_norm_ has set it to zero ({overflows.dropped} so far)"
             )
+
+
+def _scale(gradients: list[Tensor], factor: float) -> None:
+    if {gradient.dtype for gradient in gradients} == {torch.float32}:  # A CPU would convert a number for each tensor.
+        torch._foreach_mul_(gradients, torch.tensor(factor, dtype=torch.float32, device="cpu"))
+    else:
+        torch._foreach_mul_(gradients, factor)
 
 
 def _reports(selection: int) -> int:

@@ -10,7 +10,7 @@ from decentral import logs
 from decentral.algorithms.parts import parts_of
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
-from decentral.torch import tensors
+from decentral.torch import tensors, views
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks.first_step import StartCheck
 from decentral.torch.loop.choice.method import Choice
@@ -404,3 +404,4 @@ class Training:
         self.reloads.remove()
         self.ending.remove()
         self.team.siblings.close()
+        views.forget_all()

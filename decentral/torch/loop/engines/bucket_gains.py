@@ -12,23 +12,20 @@ from decentral.kernels import primal_dual as passes
 from decentral.kernels.columns import blocks_of
 from decentral.kernels.entry_gains import WITHDRAWN
 from decentral.torch import tensors
-from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer
-from decentral.torch.loop.engines.rows import RowPlan
-from decentral.torch.loop.optimizer.dual import AdamRule, Dual, moments_of
+from decentral.torch.loop.engines.gossip_buckets import Bucket, DualPlan
+from decentral.torch.loop.optimizer.dual import AdamRule, moments_of
 
 Scales = tuple[float, float]
 """The two numbers that `primal_dual.gain` takes."""
 
 
 @contextmanager
-def gains_of(
-    bucket: Bucket, layer: Layer, duals: list[Dual | None], has_exponents: bool, can_withdraw: bool
-) -> Iterator[LocalGains]:
-    """Yield the gains of a layer, given the dual variable of each piece. One without a second moment leaves the exponents at 0."""
+def gains_of(bucket: Bucket, plan: DualPlan, has_exponents: bool, can_withdraw: bool) -> Iterator[LocalGains]:
+    """Yield the gains of a layer. A piece without a second moment leaves the exponents at 0."""
     gains = bucket.zeros(1, bucket.blocks, torch.float32)[0]
     if can_withdraw:
         gains.fill_(WITHDRAWN)
-    duals = [dual if dual and dual.factor else None for dual in duals]
+    duals = [dual if dual and dual.factor else None for dual in plan.duals]
     every = moments_of(duals)
     scales: list[Scales | None] = [None] * len(duals)  # of the pieces whose gains come from the row of second moments
     targets, sources = [], []
@@ -45,11 +42,9 @@ def gains_of(
     if not has_exponents:
         yield LocalGains(tensors.as_array(gains.to(bucket.dtype)[None]), None, None)
         return
-    mean_squares = _mean_squares(
-        bucket, layer, [dual if own else None for dual, own in zip(duals, scales, strict=True)]
-    )
+    mean_squares = plan.mean_squares.read()
     roots = torch.zeros_like(gains)  # the mean of √v in each block
-    with bucket.planned_row([moments.second for moments in every], layer.seconds) as v:
+    with bucket.planned_row([moments.second for moments in every], plan.seconds) as v:
         second, raw, out, sizes = map(tensors.as_array, (v[0], mean_squares, gains, bucket.block_sizes))
         for numbers, alike in groupby(zip(scales, bucket.pieces, strict=True), itemgetter(0)):
             if numbers is not None:
@@ -61,15 +56,3 @@ def gains_of(
         passes.gain(second, raw, tensors.as_array(roots), sizes, 1.0, 1.0)
         by_block, mean_roots = (tensors.as_array(t.to(bucket.dtype)[None]) for t in (gains, roots))
         yield LocalGains(by_block, second[None], mean_roots)
-
-
-def _mean_squares(bucket: Bucket, layer: Layer, duals: list[Dual | None]) -> torch.Tensor:
-    """Return `Dual.mean_square` for each block of the bucket."""
-    squares = [dual.mean_square if dual else None for dual in duals]
-
-    def plan() -> RowPlan:
-        pairs = zip(squares, bucket.pieces, strict=True)
-        vectors = [None if square is None else square[piece.span.blocks] for square, piece in pairs]
-        return RowPlan(vectors, [piece.blocks for piece in bucket.pieces], bucket.dtype, bucket.home)
-
-    return layer.mean_squares.get(squares, plan).read()

@@ -26,7 +26,7 @@ from decentral.torch import gpus, tensors
 from decentral.torch.loop.choice.traits import traits_of
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.bucket_gains import gains_of
-from decentral.torch.loop.engines.gossip_buckets import Bucket, Cuts, Layer, Piece, divide
+from decentral.torch.loop.engines.gossip_buckets import Bucket, Cuts, DualPlan, Layer, Piece, divide
 from decentral.torch.loop.engines.untrained import Announcements
 from decentral.torch.loop.model.parameters import Exchanged, check_sizes, distinct
 from decentral.torch.loop.model.shadow import Shadow
@@ -138,6 +138,9 @@ class GossipEngine(Engine):
 
     def _buckets(self) -> list[Bucket]:
         return [bucket for part in self.parts for bucket in part]
+
+    def _dual_plan(self, bucket: Bucket, layer: int) -> DualPlan:
+        return bucket.plan_of(layer, self.correction.layer(bucket.parameters, layer))
 
     # --- sizes ---
 
@@ -252,10 +255,9 @@ class GossipEngine(Engine):
         return layer.gossip.send(state, tensors.as_array(bucket.replicas[:1]), no_gains, cycle, self.hood)
 
     def _gains(self, bucket: Bucket, layer: int) -> AbstractContextManager[LocalGains]:
-        duals = self.correction.layer(bucket.parameters, layer)
         has_exponents = self.gossip.has_exponents
         return gains_of(
-            bucket, bucket.layers[layer], duals, has_exponents, can_withdraw=has_exponents or self.method.common
+            bucket, self._dual_plan(bucket, layer), has_exponents, can_withdraw=has_exponents or self.method.common
         )
 
     def _note_failure(self, parameters: list[Exchanged]) -> None:
@@ -363,7 +365,7 @@ class GossipEngine(Engine):
 
     def _shift_duals(self, bucket: Bucket, by_layer: list[torch.Tensor]) -> None:
         for number, change in enumerate(by_layer):
-            bucket.shift(number, self.correction.layer(bucket.parameters, number), change)
+            self._dual_plan(bucket, number).shift(change)
 
     # --- state ---
 

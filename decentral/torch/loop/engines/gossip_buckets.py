@@ -25,7 +25,7 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
-from decentral.torch.loop.engines.rows import RowPlan, split
+from decentral.torch.loop.engines.rows import Places, RowPlan
 from decentral.torch.loop.model.parameters import Exchanged, Span, spans_of
 from decentral.torch.loop.optimizer.dual import Dual, Shift
 from decentral.torch.views import Kept
@@ -78,14 +78,11 @@ class Layer:
         gossip: A `Gossip` or a `CommonModel`.
         tensors: The fields of its state that belong to this layer, by name.
         arrays: The state for the kernels, if it is kept between exchanges.
-        seconds, mean_squares: The plans for the rows of Adam's second moments, and of `Dual.mean_square`.
     """
 
     gossip: Any
     tensors: dict[str, torch.Tensor]
     arrays: Any = None
-    seconds: Kept[RowPlan] = field(default_factory=Kept)
-    mean_squares: Kept[RowPlan] = field(default_factory=Kept)
 
 
 @dataclass(eq=False)
@@ -103,7 +100,7 @@ class Bucket:
     layers: list[Layer] = field(default_factory=list)
     untrained: torch.Tensor | None = None
     _weights: Kept[RowPlan] = field(default_factory=Kept)
-    _shifts: dict[int, tuple[list[Dual | None], Shift]] = field(default_factory=dict)
+    _dual_plans: dict[int, DualPlan] = field(default_factory=dict)
 
     @property
     def width(self) -> int:
@@ -189,13 +186,12 @@ class Bucket:
     def weights(self, write: bool = False) -> AbstractContextManager[torch.Tensor]:
         return self.planned_row([one.tensor for one in self.parameters], self._weights, write)
 
-    def shift(self, number: int, duals: list[Dual | None], change: torch.Tensor) -> None:
-        """Add a row to the dual variables of the layer `number`, of which each piece has one or None."""
-        if number not in self._shifts or self._shifts[number][0] != duals:
-            spans = [piece.span for piece, dual in zip(self.pieces, duals, strict=True) if dual]
-            self._shifts[number] = duals, Shift([dual for dual in duals if dual], spans)
-        columns = [piece.columns for piece, dual in zip(self.pieces, duals, strict=True) if dual]
-        self._shifts[number][1].apply(split(change[0], columns))
+    def plan_of(self, number: int, duals: list[Dual | None]) -> DualPlan:
+        """Return the plan for the dual variables of a layer, of which each piece has one or None."""
+        if number not in self._dual_plans or self._dual_plans[number].duals != duals:
+            with torch.inference_mode(False):
+                self._dual_plans[number] = DualPlan(self, duals)
+        return self._dual_plans[number]
 
     def add_layer(self, gossip: Gossip, hood: Neighborhood, message: int) -> None:
         """Allocate a layer. The models of all agents must be equal."""
@@ -245,6 +241,32 @@ class Bucket:
         if layer.gossip.has_penalty:
             change.add_(layer.tensors["b"])
         return change
+
+
+class DualPlan:
+    """Where the dual variables of a layer lie in their bucket.
+
+    Attributes:
+        mean_squares: The plan of the row that has `Dual.mean_square` for each block.
+        seconds: That of the optimizer's second moments.
+    """
+
+    def __init__(self, bucket: Bucket, duals: list[Dual | None]):
+        self.duals = duals
+        pairs = list(zip(bucket.pieces, duals, strict=True))
+        present = [(piece, dual) for piece, dual in pairs if dual]
+        self._places = Places([piece.columns for piece, _ in present], bucket.width)
+        self._shift = Shift([dual for _, dual in present], [piece.span for piece, _ in present])
+        squares = [
+            dual.mean_square[piece.span.blocks] if dual and dual.parameter.home == bucket.home else None
+            for piece, dual in pairs
+        ]
+        self.mean_squares = RowPlan(squares, [piece.blocks for piece in bucket.pieces], bucket.dtype, bucket.home)
+        self.seconds = Kept[RowPlan]()
+
+    def shift(self, change: torch.Tensor) -> None:
+        """Add a row of the bucket to the dual variables."""
+        self._shift.apply(self._places.split(change[0]))
 
 
 @dataclass(frozen=True)

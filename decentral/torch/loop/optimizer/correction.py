@@ -90,8 +90,8 @@ class Correction:
 
     def layer(self, parameters: list[Exchanged], number: int) -> list[Dual | None]:
         """Return the dual variable with this number of each parameter, or None where it has fewer."""
-        missing = [None] * (number + 1)
-        return [[*self.duals[one.name].values(), *missing][number] for one in parameters]
+        every = map(tuple, map(dict.values, [self.duals[one.name] for one in parameters]))
+        return [duals[number] if duals[number:] else None for duals in every]
 
     def all(self) -> list[tuple[str, Dual]]:
         """Return each dual variable with the label of its optimizer."""

@@ -44,9 +44,8 @@ def sketch_of(gradients: list[tuple[int, Tensor]]) -> Array:
 def sketch_on(device: torch.device, gradients: list[tuple[int, Tensor]]) -> Tensor:
     """Like `sketch_of` for the gradients of one device, where the result stays."""
     if device.type == "cpu" and kernels.training is not None:
-        places, sums = _fold_compiled(gradients)
-    else:
-        places, sums = _fold_in_batches(_chunks(gradients))
+        return _fold_compiled(gradients).sum(dim=0)
+    places, sums = _fold_in_batches(_chunks(gradients))
     if not places:
         return torch.zeros(LENGTH, dtype=torch.float32, device=device)
     columns, factors = _combination(tuple(places), device)
@@ -75,15 +74,17 @@ def _chunks(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Tensor
                 start += size
 
 
-def _fold_compiled(gradients: list[tuple[int, Tensor]]) -> tuple[list[Place], list[Tensor]]:
-    """Return the places of the chunks, and matrices that have a row of `LENGTH` sums for each."""
+def _fold_compiled(gradients: list[tuple[int, Tensor]]) -> Tensor:
+    """Return the term of each chunk in the sketch, (chunks, `LENGTH`)."""
     signs = _signs(CPU).numpy()
-    places, sums = [], []
-    for place, entries in _arrays(gradients):
-        places.append(place)
-        sums.append(np.zeros(LENGTH, np.float32))
-        kernels.training.fold(entries, signs[: entries.size], sums[-1])
-    return places, [torch.from_numpy(np.array(sums))]
+    entries = sum(map(Tensor.numel, [gradient for _, gradient in gradients]))
+    most = len(gradients) + 2 * entries // tensors.CHUNK  # A complex number counts twice.
+    terms = np.empty((most, LENGTH), np.float32)
+    count = 0
+    for place, chunk in _arrays(gradients):
+        kernels.training.fold(chunk, signs, place[0], _factors(place), terms[count])
+        count += 1
+    return torch.from_numpy(terms[:count])
 
 
 def _arrays(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Array]]:
@@ -92,13 +93,15 @@ def _arrays(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Array]
         whole = views.borrowed(gradient, None, torch.float32, CPU) if type(gradient) is Tensor else None
         if whole is None:
             yield from ((place, chunk.float().numpy()) for place, chunk in _chunks([(start, gradient)]))
-            continue
-        for begin in range(0, whole.size, tensors.CHUNK):
-            yield (start + begin, 1), whole[begin : begin + tensors.CHUNK]
+        elif whole.size > tensors.CHUNK:
+            for begin in range(0, whole.size, tensors.CHUNK):
+                yield (start + begin, 1), whole[begin : begin + tensors.CHUNK]
+        elif whole.size:
+            yield (start, 1), whole
 
 
 def _fold_in_batches(chunks: Iterator[tuple[Place, Tensor]]) -> tuple[list[Place], list[Tensor]]:
-    """Like `_fold_compiled`, with few operations of PyTorch."""
+    """Return the places of the chunks, and matrices that have a row of `LENGTH` sums for each, in few operations of PyTorch."""
     places: list[Place] = []
     sums = []
     for batch in _batches(chunks):
@@ -131,11 +134,14 @@ def _signs(device: torch.device) -> Tensor:
 @lru_cache(maxsize=4)
 def _combination(places: tuple[Place, ...], device: torch.device) -> tuple[Tensor, Tensor]:
     """Return which sum of each chunk goes to each entry of the sketch, and the factor on it."""
-    signs = _signs(CPU).numpy()
-    columns = np.empty((len(places), LENGTH), np.int64)
-    factors = np.empty((len(places), LENGTH), np.float32)
-    for row, (start, weight) in enumerate(places):
-        first = crc32(str(start).encode()) % tensors.CHUNK
-        columns[row] = (np.arange(LENGTH) - start) % LENGTH
-        factors[row] = float(weight) * signs[first : first + LENGTH]
+    columns = np.array([(np.arange(LENGTH) - start) % LENGTH for start, _ in places], np.int64)
+    factors = np.array(list(map(_factors, places)))
     return torch.from_numpy(columns).to(device), torch.from_numpy(factors).to(device)
+
+
+@lru_cache(maxsize=1 << 14)
+def _factors(place: Place) -> Array:
+    """Return the factors on the sums of a chunk, by the entry of the sketch."""
+    start, weight = place
+    first = crc32(str(start).encode()) % tensors.CHUNK
+    return (weight * _signs(CPU)[first : first + LENGTH].float()).numpy()  # type: ignore[no-any-return]
