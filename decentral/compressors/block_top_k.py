@@ -79,7 +79,7 @@ class BlockTopK(Compressor):
             start = end
             stream = empty((rows * count, places.nbytes), np.uint8)
             kept = empty((rows * count, places.k), v.dtype)
-            write_largest(blocks, None, places, stream, kept, key.purpose)
+            write_largest(blocks, None, places, stream, kept)
             values.append(kept.reshape(rows, count * places.k))
             streams.append(stream.reshape(rows, count * places.nbytes))
         residual, planes = np.concatenate(values, axis=1), []

@@ -58,7 +58,7 @@ class Places:
     def pack(self, places: Array) -> Array:
         """Encode increasing indices (rows, k) as uint8 of shape (rows, nbytes)."""
         backend, empty = self.kernels_of(places)
-        if backend is not None:
+        if backend is not None and backend is kernels.sparse:  # A GPU codes indices in the kernels that select them.
             out: Array = empty((len(places), self.nbytes), np.uint8)
             backend.pack_places(contiguous(places), self.d, self.low, out)
             return out

@@ -4,6 +4,7 @@ Values are sent in the dtype of the state, unless they are quantized. Indices ("
 coded by `places`. Rand-k instead sends a 4-byte seed from which the receiver draws them again, if that is shorter.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
@@ -22,7 +23,6 @@ from decentral.compressors.base import (
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.quantize import Quantize
 from decentral.errors import ConfigError, NonFiniteError, damaged
-from decentral.kernels.gpu.largest import SAMPLES
 from decentral.random import Key, Purpose, sample_batches
 from decentral.state import Array
 
@@ -43,6 +43,8 @@ class Sparse(Compressor):
 
     k: int | None = None
     fraction: float | None = None
+    gpu_decoder: ClassVar[str] = ""
+    """The name of a GPU's operation that replaces `_read` and `scatter`, if there is one."""
 
     def __post_init__(self) -> None:
         if (self.k is None) == (self.fraction is None):
@@ -73,6 +75,11 @@ class Sparse(Compressor):
         return places_of(d, self.kept(d))
 
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
+        if kernel := self._decoder(payload, d, dtype):
+            out: Array = kernels.namespace(payload).zeros((len(payload), d), dtype)
+            code = self.places(d)
+            kernel(contiguous(payload), None, out, code.k, code.low, 0.0)
+            return out
         _, empty = kernels.of(payload)
         return scatter(*self._read(payload, d, dtype), empty((len(payload), d), dtype))
 
@@ -80,10 +87,26 @@ class Sparse(Compressor):
         """Run `Compressor.advance` on the transmitted entries only, since q is zero elsewhere."""
         if not u.flags.c_contiguous:
             return super().advance(payload, u, step)
-        places, q = self._read(payload, u.shape[1], u.dtype)
-        estimate = u if step == 1 else scatter(places, q, u.copy(), 1.0)
+        d = u.shape[1]
+        estimate = u if step == 1 else u.copy()
+        if kernel := self._decoder(payload, d, u.dtype):
+            code = self.places(d)
+            kernel(contiguous(payload), u, None if step == 1 else estimate, code.k, code.low, step)
+            return estimate
+        places, q = self._read(payload, d, u.dtype)
+        if step != 1:
+            scatter(places, q, estimate, 1.0)
         scatter(places, q, u, step)
         return estimate
+
+    def _decoder(self, payload: Array, d: int, dtype: Any) -> Callable[..., Any] | None:
+        """Return the GPU's operation that reads this payload and applies its entries, if there is one."""
+        device = kernels.device_of(payload)
+        if device is None or not self.gpu_decoder or d >= 2**32:
+            return None
+        expect(payload, self.nbytes(d, dtype))
+        operation: Callable[..., Any] = getattr(device, self.gpu_decoder)
+        return operation
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         """Decode a payload into increasing indices and their values, both of shape (rows, k)."""
@@ -140,12 +163,29 @@ class RandK(Sparse):
 
     contracted: bool = False
     name: ClassVar[str] = "rand-k"
+    gpu_decoder: ClassVar[str] = "rand_k_decode"
 
     @property
     def unbiased(self) -> bool:
         return not self.contracted
 
     def encode(self, v: Array, key: Key) -> Array:
+        device = kernels.device_of(v)
+        return self.plain_encode(v, key) if device is None else self._encode_on(device, v, None, key)
+
+    def encode_difference(self, x: Array, u: Array, key: Key) -> Array:
+        device = kernels.device_of(x)
+        return self.encode(x - u, key) if device is None else self._encode_on(device, x, contiguous(u), key)
+
+    def _encode_on(self, device: Any, v: Array, minus: Array | None, key: Key) -> Array:
+        rows, d = v.shape
+        code = self.places(d)
+        payload: Array = device.empty((rows, self.nbytes(d, v.dtype)), np.uint8)
+        device.rand_k_encode(*key.constants, key.ids, contiguous(v), minus, payload, code.k, code.low, self.contracted)
+        return payload
+
+    def plain_encode(self, v: Array, key: Key) -> Array:
+        """Implement `encode` with array operations of NumPy or CuPy."""
         refuse_non_finite(v)
         d = v.shape[1]
         seed = key.words(1)
@@ -167,12 +207,10 @@ class RandK(Sparse):
 
     def _draw(self, seed: Array, d: int) -> Array:
         """Return the increasing indices (rows, k) that the uint32 seeds (rows, 1) determine."""
-        key = Key(0, Purpose.AGENT_MESSAGE, 0, seed[:, 0].astype(np.int64))
-        device = kernels.device_of(seed)
-        if device is not None:
-            drawn: Array = device.empty((len(seed), self.kept(d)), np.int64)
-            device.sample_places(*key.constants, key.ids, d, drawn)
+        if (xp := kernels.namespace(seed)) is not np:  # Array operations would take several launches for each index.
+            drawn: Array = xp.asarray(self._draw(xp.asnumpy(seed), d))
             return drawn
+        key = Key(0, Purpose.AGENT_MESSAGE, 0, seed[:, 0].astype(np.int64))
         places = sample_batches(key, np.full(len(seed), d, np.int64), self.kept(d))
         if kernels.sparse is None or d > DENSE * places.shape[1]:
             return np.sort(places, axis=1)
@@ -213,16 +251,13 @@ def largest(v: Array, k: int) -> Array:
     return np.nonzero(keep)[1].reshape(len(v), k)
 
 
-def write_largest(
-    v: Array, minus: Array | None, places: Places, payload: Array, values: Array | None = None, stream: int = 0
-) -> None:
+def write_largest(v: Array, minus: Array | None, places: Places, payload: Array, values: Array | None = None) -> None:
     """Write the top-k entries of `v`, or of `v - minus`, into a payload.
 
     Args:
         places: The index code, which also gives k.
         payload: The output, shape (rows, bytes). The coded indices go to the end of each row.
         values: The output for the values, shape (rows, k). If None, they go into `payload` before the indices.
-        stream: Identifies a sequence of calls. A GPU starts its search from the previous threshold of that sequence.
 
     Raises:
         NonFiniteError: If a row holds NaN or infinity. The error lists these rows.
@@ -231,12 +266,7 @@ def write_largest(
     backend, _ = places.kernels_of(v)
     if backend is not None:
         u = None if minus is None else contiguous(minus)
-        call = contiguous(v), u, payload, start, places.k, places.low, values
-        bad = (
-            backend.top_k(*call)
-            if backend is kernels.sparse
-            else backend.top_k(*call, backend.search_of(v, u, places.k, stream))
-        )
+        bad = backend.top_k(contiguous(v), u, payload, start, places.k, places.low, values)
         if bad is not None:
             raise NonFiniteError(bad)
         return
@@ -281,23 +311,17 @@ class TopK(Largest):
     """
 
     name: ClassVar[str] = "top-k"
+    gpu_decoder: ClassVar[str] = "top_k_decode"
 
     def _encode(self, v: Array, minus: Array | None, key: Key) -> Array:
         d = v.shape[1]
         _, empty = kernels.of(v)
         payload: Array = empty((len(v), self.nbytes(d, v.dtype)), np.uint8)
-        write_largest(v, minus, self.places(d), payload, stream=key.purpose)
+        write_largest(v, minus, self.places(d), payload)
         return payload
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         expect(payload, self.nbytes(d, dtype))
-        device = kernels.device_of(payload)
-        if device is not None and d <= SAMPLES:  # One launch reads a short row.
-            code = self.places(d)
-            places = device.empty((len(payload), code.k), np.int64)
-            values = device.empty((len(payload), code.k), dtype)
-            device.top_k_read(contiguous(payload), d, code.low, places, values)
-            return places, values
         cut = self.kept(d) * np.dtype(dtype).itemsize
         return self.places(d).unpack(payload[:, cut:]), as_values(payload[:, :cut], dtype)
 
@@ -330,7 +354,7 @@ class TopKQuantize(Largest):
         _, empty = kernels.of(v)
         payload: Array = empty((len(v), self.nbytes(d, v.dtype)), np.uint8)
         values: Array = empty((len(v), self.kept(d)), v.dtype)
-        write_largest(v, minus, self.places(d), payload, values, key.purpose)
+        write_largest(v, minus, self.places(d), payload, values)
         payload[:, : self.quantize.nbytes(self.kept(d), v.dtype)] = self.quantize.encode(values, key)
         return payload
 

@@ -20,7 +20,7 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ConfigError, NonFiniteError, damaged, install_command, integer_of
 from decentral.kernels import gpu
-from decentral.kernels.gpu import largest, quantizers, sums
+from decentral.kernels.gpu import quantizers, sums
 
 Array = np.ndarray[Any, Any]
 UNWRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR)
@@ -28,8 +28,6 @@ AMD_DRIVER, NVIDIA_DRIVER = Path("/dev/kfd"), Path("/dev/nvidiactl")
 ONLY_NVIDIA = "and only NVIDIA's GPUs are supported. Use the CPU"
 LONG_ROW = 1 << 14
 """A longer row is reduced by itself. Along an axis, CuPy would give it only one block of threads."""
-SEARCHES = 16
-"""The last top-k thresholds are cached for this many sequences of calls."""
 worker = 0
 """The index of this process among a study's workers on this machine. GPUs are assigned round-robin, as for ranks."""
 
@@ -176,8 +174,6 @@ class Device:
         # Error flags, one int32 per row, keyed by the number of rows of the checked array.
         self._refused: dict[int, Any] = {}  # Rows that must not be sent.
         self._damaged: dict[int, Any] = {}  # Received rows that are invalid.
-        # The search states of top-k, least recently used first.
-        self._searches: dict[tuple[Any, ...], Any] = {}
         self._table: tuple[bytes, Any] = (b"", None)
 
     def __str__(self) -> str:
@@ -274,17 +270,6 @@ class Device:
         def __getattr__(self, name: str) -> Callable[..., Any]: ...
 
     can_blend = staticmethod(sums.can_blend)
-
-    def search_of(self, v: Array, minus: Array | None, k: int, stream: int) -> Array:
-        """Return the argument `search` of `top_k` for a sequence of calls."""
-        key = stream, v.shape, v.dtype.char, k, minus is None
-        search = self._searches.pop(key, None)
-        if search is None:
-            search = gpu.cupy().zeros((len(v), largest.SEARCH), np.int64)
-        self._searches[key] = search
-        if len(self._searches) > SEARCHES:
-            del self._searches[next(iter(self._searches))]
-        return search
 
     def mix(
         self,

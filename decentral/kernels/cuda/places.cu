@@ -2,37 +2,9 @@
  * stream are the `low` lowest bits of each place; of the `highs` = k + ((d − 1) >> low) − 1 bits behind them, those at
  * (place i >> low) + i are 1, and one more is not sent. Bitmap, low < 0: `highs` = d bits, those at the places are 1.
  *
- * A stream begins `offset` bytes into each row of `row_bytes`, and takes words = ceil(bits/32) words, the last one partly.
+ * A stream begins at any byte of its row of the payload.
  */
-#include "tile.cuh"
-
-enum { SCANNERS = 1024 };
-
-/* before[t] = counts[0] + ... + counts[t − 1]; returns the sum of all. One thread block of SCANNERS threads, each with
- * consecutive counts. */
-INLINE i64 sums_before(const u32 *counts, i64 *before, i64 n) {
-    __shared__ i64 sums[SCANNERS];
-    const i64 each = ceil_div(n, SCANNERS), begin = threadIdx.x * each, end = begin + each < n ? begin + each : n;
-    i64 sum = 0;
-    for (i64 t = begin; t < end; t++) sum += counts[t];
-    const i64 own = sum;
-    for (int stride = 1; stride < SCANNERS; stride *= 2) { /* over threads */
-        sums[threadIdx.x] = sum;
-        __syncthreads();
-        if ((int)threadIdx.x >= stride) sum += sums[threadIdx.x - stride];
-        __syncthreads();
-    }
-    sums[threadIdx.x] = sum;
-    __syncthreads();
-    const i64 all = sums[SCANNERS - 1];
-    __syncthreads(); /* before the next call writes */
-    sum -= own;
-    for (i64 t = begin; t < end; t++) {
-        before[t] = sum;
-        sum += counts[t];
-    }
-    return all;
-}
+#include "parts.cuh"
 
 struct Code {
     i64 k, start, highs; /* the high bits are start .. start + highs − 1 */
@@ -41,112 +13,134 @@ struct Code {
     INLINE Code(i64 k, i64 highs, int low)
         : k(k), start(low < 0 ? 0 : k * low), highs(highs), low(low < 0 ? 0 : low), step(low >= 0) {}
     INLINE i64 bytes() const { return ceil_div(start + highs, 8); }
-    INLINE i64 words() const { return ceil_div(start + highs, 32); }
     INLINE i64 bit(i64 place, i64 i) const { return (place >> low) + (step ? i : 0); }
 };
 
-/* places (rows, k) in increasing order; a thread makes a word. */
-KERNEL pack_places(const i64 *places, u8 *out, i64 rows, i64 k, i64 highs, i64 row_bytes, i64 offset, int low) {
-    const Code c(k, highs, low);
-    const i64 t = (i64)blockIdx.x * THREADS + threadIdx.x, row = t / c.words(), first = (t - row * c.words()) * 32;
-    if (row >= rows) return;
-    places += row * k;
-    u32 word = 0;
-    if (first < c.start)
-        for (i64 i = first / c.low; i < k && i * c.low < first + 32; i++) {
-            const u64 bits = (u64)places[i] & ((1ull << c.low) - 1);
-            const int shift = (int)(i * c.low - first);
-            word |= (u32)(shift < 0 ? bits >> -shift : bits << shift);
+/* Writes the stream of k increasing places. This thread is one of `threads`, which make a word at a time. */
+template <typename Place> INLINE void write_places(const Code &c, const Place *places, u8 *stream, u32 thread, u32 threads) {
+    for (i64 first = 32 * (i64)thread; first < c.start + c.highs; first += 32 * (i64)threads) {
+        u32 word = 0;
+        if (first < c.start)
+            for (i64 i = first / c.low; i < c.k && i * c.low < first + 32; i++) {
+                const u64 bits = (u64)places[i] & ((1ull << c.low) - 1);
+                const int shift = (int)(i * c.low - first);
+                word |= (u32)(shift < 0 ? bits >> -shift : bits << shift);
+            }
+        const i64 from = first < c.start ? 0 : first - c.start;
+        const i64 to = first + 32 - c.start < c.highs ? first + 32 - c.start : c.highs;
+        i64 i = 0;
+        for (i64 end = to > from ? c.k : 0; i < end;) { /* the first place whose bit is not before `from` */
+            const i64 middle = (i + end) / 2;
+            if (c.bit(places[middle], middle) < from) i = middle + 1;
+            else end = middle;
         }
-    const i64 from = first < c.start ? 0 : first - c.start;
-    const i64 to = first + 32 - c.start < highs ? first + 32 - c.start : highs;
-    i64 i = 0;
-    for (i64 end = to > from ? k : 0; i < end;) { /* the first place whose bit is not before `from` */
-        const i64 middle = (i + end) / 2;
-        if (c.bit(places[middle], middle) < from) i = middle + 1;
-        else end = middle;
+        for (; to > from && i < c.k && c.bit(places[i], i) < to; i++) word |= 1u << (c.start + c.bit(places[i], i) - first);
+        store_word(stream + first / 8, word, c.bytes() - first / 8);
     }
-    for (; to > from && i < k && c.bit(places[i], i) < to; i++) word |= 1u << (c.start + c.bit(places[i], i) - first);
-    store_word(out + row * row_bytes + offset + first / 8, word, c.bytes() - first / 8);
 }
 
-/* The high bits in the 32-bit word that begins at bit `first` of a stream. */
-INLINE u32 high_bits(const Code &c, const u8 *stream, i64 first) {
-    if (first >= c.start + c.highs || first + 32 <= c.start) return 0;
-    u32 word = load_word(stream + first / 8, c.bytes() - first / 8);
-    if (first < c.start) word &= ALL << (c.start - first);
-    if (c.start + c.highs < first + 32) word &= (1u << (c.start + c.highs - first)) - 1;
-    return word;
-}
+/* The part of a stream that this thread block reads, a byte for each thread. The grid is (rows, parts). */
+struct Reader {
+    Code c;
+    const u8 *stream;
+    u32 part, parts;
+    i64 begin, end; /* bytes */
 
-/* Writes the places of a tile of one stream, which has `before` ones in earlier tiles, and returns their number; one warp. */
-INLINE u32 unpack_tile(const Code &c, const u8 *from, i64 tile, i64 before, i64 *places) {
-    const i64 first = tile * TILE + LANES * lane_of();
-    u32 word = high_bits(c, from, first), earlier = __popc(word);
-    for (int lanes = 1; lanes < LANES; lanes *= 2) {
-        const u32 other = __shfl_sync(ALL, earlier, (lane_of() - lanes) & (LANES - 1));
-        if (lane_of() >= lanes) earlier += other;
+    INLINE Reader(const Code &c, const u8 *streams, i64 row_bytes, u32 parts)
+        : c(c), stream(streams + blockIdx.x / parts * row_bytes), part(blockIdx.x % parts), parts(parts) {
+        const Range range = part_of((u32)(c.bytes() - c.start / 8), part, parts);
+        begin = c.start / 8 + range.first;
+        end = begin + range.count;
     }
-    i64 i = before + earlier - __popc(word);
-    for (; word && i < c.k; word &= word - 1, i++) {
-        const u64 high = (u64)(first + __ffs((int)word) - 1 - c.start - (c.step ? i : 0));
-        const i64 bit = i * c.low, byte = bit / 8;
-        u64 bits = load_word(from + byte, c.bytes() - byte); /* `low` and 7 bits more may be two words */
-        if (c.low > 25) bits |= (u64)load_word(from + byte + 4, c.bytes() - byte - 4) << 32;
-        places[i] = (i64)(high << c.low | (bits >> bit % 8 & ((1ull << c.low) - 1)));
+
+    INLINE u32 high_bits(i64 byte) const {
+        if (byte >= end) return 0;
+        u32 bits = stream[byte];
+        if (8 * byte < c.start) bits &= ALL << (c.start - 8 * byte);
+        if (c.start + c.highs < 8 * byte + 8) bits &= (1u << (c.start + c.highs - 8 * byte)) - 1;
+        return bits;
     }
-    return __shfl_sync(ALL, earlier, LANES - 1);
+
+    INLINE u64 low_bits(i64 i) const {
+        const i64 first = i * c.low;
+        u64 bits = 0;
+#pragma unroll
+        for (int byte = 0; byte < 6; byte++) /* `low` is at most 35 */
+            if (8 * byte < first % 8 + c.low) bits |= (u64)stream[first / 8 + byte] << 8 * byte;
+        return bits >> first % 8 & ((1ull << c.low) - 1);
+    }
+
+    /* Place i, whose one is high bit number `bit`; or −1 unless it is below d and above place i − 1. */
+    INLINE i64 place(i64 i, i64 bit, i64 d) const {
+        const u64 low = low_bits(i), found = (u64)(bit - (c.step ? i : 0)) << c.low | low;
+        const i64 previous = c.start + bit - 1;
+        const bool shares_high = c.step && bit > 0 && stream[previous / 8] >> previous % 8 & 1;
+        return found >= (u64)d || (shares_high && low_bits(i - 1) >= low) ? -1 : (i64)found;
+    }
+
+    /* Calls take(i, place) for the valid places of the part. `counts` are those of `count_places`, or null with one part.
+     * Some thread of the row returns false unless the stream has k increasing places below d. */
+    template <typename Take> INLINE bool read(const u32 *counts, i64 d, Take take) const {
+        bool is_valid = true;
+        const auto read_one = [&](i64 i, i64 bit) {
+            const i64 found = place(i, bit, d);
+            if (found < 0) is_valid = false;
+            else take(i, found);
+        };
+        i64 ones = counts ? block_total(counts + blockIdx.x - part, part) : 0;
+        for (i64 first = begin; first < end; first += blockDim.x) {
+            const i64 byte = first + threadIdx.x;
+            u32 bits = high_bits(byte);
+            const Sums sums = block_sums(__popc(bits));
+            for (i64 i = ones + sums.before; bits && i < c.k; bits &= bits - 1, i++)
+                read_one(i, 8 * byte + __ffs((int)bits) - 1 - c.start);
+            ones += sums.all;
+        }
+        if (part == parts - 1 && threadIdx.x == 0) {
+            if (c.step && ones == c.k - 1) read_one(ones, c.highs); /* the bit that is not sent */
+            else if (ones != c.k) is_valid = false;
+        }
+        return is_valid;
+    }
+};
+
+/* counts (rows, parts): the ones in each part of the streams, which begin `offset` bytes into their rows. */
+KERNEL count_places(const u8 *payload, u32 *counts, i64 row_bytes, i64 offset, i64 k, i64 highs, int low, u32 parts) {
+    const Reader reader(Code(k, highs, low), payload + offset, row_bytes, parts);
+    u32 ones = 0;
+    for (i64 byte = reader.begin + threadIdx.x; byte < reader.end; byte += blockDim.x) ones += __popc(reader.high_bits(byte));
+    ones = block_sums(ones).all;
+    if (threadIdx.x == 0) counts[blockIdx.x] = ones;
 }
 
-/* Checks the number of ones in a stream, and writes the last place if its bit was not sent; one thread. */
-INLINE void end_places(const Code &c, const u8 *from, i64 ones, i64 *places, int *bad) {
-    const i64 k = c.k;
-    const bool unsent = c.step && ones == k - 1;
-    if (ones != k && !unsent) *bad = 1;
-    if (!unsent) return;
-    u64 bits = 0;
-    for (int j = 0; j < c.low; j++) bits |= (u64)(from[((k - 1) * c.low + j) / 8] >> ((k - 1) * c.low + j) % 8 & 1) << j;
-    places[k - 1] = (i64)((u64)(c.highs - (k - 1)) << c.low | bits);
+/* places (rows, k) */
+KERNEL unpack_places(const u8 *payload, const u32 *counts, i64 row_bytes, i64 offset, i64 k, i64 highs, int low, u32 parts, i64 d,
+                     i64 *places, int *bad) {
+    const Reader reader(Code(k, highs, low), payload + offset, row_bytes, parts);
+    const i64 row = blockIdx.x / parts;
+    if (!reader.read(counts, d, [&](i64 i, i64 place) { places[row * k + i] = place; })) bad[row] = 1;
 }
 
-/* counts (rows, tiles): ones in each tile of 1024 bits of a stream. */
-KERNEL count_places(const u8 *stream, u32 *counts, i64 rows, i64 k, i64 highs, i64 row_bytes, i64 offset, int low) {
-    const Code c(k, highs, low);
-    const i64 tiles = ceil_div(c.words(), LANES);
-    i64 row, tile;
-    if (!own_tile(rows, tiles, &row, &tile)) return;
-    u32 ones = __popc(high_bits(c, stream + row * row_bytes + offset, tile * TILE + LANES * lane_of()));
-    for (int half = LANES / 2; half; half /= 2) ones += __shfl_xor_sync(ALL, ones, half);
-    if (lane_of() == 0) counts[row * tiles + tile] = ones;
+/* Applies the received entry q, which begins at `value`. Without u, out = q. With u, out = u + q unless out is null, and
+ * u ← u + step · q. Returns whether q is finite. */
+template <typename Real> INLINE bool receive(const u8 *value, Real *u, Real *out, Real step, i64 at) {
+    const Real q = load_value<Real>(value), old = u ? u[at] : (Real)0;
+    if (out) out[at] = u ? add(old, q) : q;
+    if (u) u[at] = add(old, mul(step, q));
+    return finite(magnitude(q));
 }
 
-/* Sums over earlier tiles; a row with another number of ones than k is bad. `last` is the place, of index k − 1, whose bit
- * goes without saying: places (rows, k) gets its high part. A thread block serves a row. */
-__global__ void __launch_bounds__(SCANNERS)
-    scan_places(const u8 *stream, const u32 *counts, i64 *before, i64 *places, i64 k, i64 highs, i64 row_bytes, i64 offset, int low,
-                int *bad) {
-    const Code c(k, highs, low);
-    const i64 row = blockIdx.x, tiles = ceil_div(c.words(), LANES);
-    const i64 ones = sums_before(counts + row * tiles, before + row * tiles, tiles);
-    if (threadIdx.x) return;
-    end_places(c, stream + row * row_bytes + offset, ones, places + row * k, bad + row);
-}
-
-/* places (rows, k) of the ones that were sent, a lane for each word. */
-KERNEL unpack_places(const u8 *stream, const i64 *before, i64 *places, i64 rows, i64 k, i64 highs, i64 row_bytes, i64 offset,
-                     int low) {
-    const Code c(k, highs, low);
-    const i64 tiles = ceil_div(c.words(), LANES);
-    i64 row, tile;
-    if (!own_tile(rows, tiles, &row, &tile)) return;
-    unpack_tile(c, stream + row * row_bytes + offset, tile, before[row * tiles + tile], places + row * k);
-}
-
-/* Rows whose places do not rise below d are bad. */
-KERNEL check_places(const i64 *places, i64 rows, i64 k, i64 d, int *bad) {
-    const i64 t = (i64)blockIdx.x * THREADS + threadIdx.x, row = t / k;
-    if (row >= rows) return;
-    if (places[t] < 0 || places[t] >= d || (t % k && places[t] <= places[t - 1])) bad[row] = 1;
+/* Applies payloads that have k values at `values_offset`, and their places, to u and out (rows, d). */
+template <typename Real>
+KERNEL sparse_decode(const u8 *payload, const u32 *counts, i64 row_bytes, i64 offset, i64 k, i64 highs, int low, u32 parts, i64 d,
+                     i64 values_offset, Real *u, Real *out, Real step, int *bad) {
+    const Reader reader(Code(k, highs, low), payload + offset, row_bytes, parts);
+    const i64 row = blockIdx.x / parts;
+    const u8 *values = payload + row * row_bytes + values_offset;
+    const auto take = [&](i64 i, i64 place) {
+        if (!receive(values + i * sizeof(Real), u, out, step, row * d + place)) bad[row] = 1;
+    };
+    if (!reader.read(counts, d, take)) bad[row] = 1;
 }
 
 /* out (rows, d): values (rows, k) at their places, or added with the factor `step`; places beyond the row are left out. */

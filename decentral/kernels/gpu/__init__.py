@@ -30,7 +30,6 @@ from decentral import logs
 from decentral.kernels.cuda_source import program, symbol
 
 LANES, TILE, WARPS, THREADS = 32, 1024, 8, 256
-SCANNERS = 1024  # threads of a block that computes a prefix sum
 OPTIONS = ("-std=c++17", "--fmad=false")  # CuPy appends -ftz=true: see tile.cuh
 REALS = {"f": "float", "d": "double"}
 NULL = np.uint64(0)
@@ -91,4 +90,4 @@ def launch(name: str, blocks: int, *args: Any, threads: int = THREADS) -> None:
     if blocks:
         if _records:
             _records[-1].append(name)
-        kernel(name, cupy().cuda.Device().id)((blocks,), (threads,), tuple(NULL if a is None else a for a in args))
+        kernel(name, cupy().cuda.Device().id)((blocks,), (threads,), tuple([NULL if a is None else a for a in args]))

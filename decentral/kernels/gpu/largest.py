@@ -1,16 +1,16 @@
 """The selection of the k largest magnitudes, and the decoding of its payload."""
 
-import math
+from functools import lru_cache
+from typing import Any
 
 import numpy as np
 
 from decentral.kernels import gpu
-from decentral.kernels.gpu import LANES, REALS, SCANNERS, TILE, WARPS, Array
-from decentral.kernels.gpu.arguments import INTEGERS, ceil_div, check_array, error_flags, flagged_rows, require, rows_of
-from decentral.kernels.gpu.places import high_bits, pack_places_at, place_bytes
+from decentral.kernels.gpu import LANES, REALS, TILE, WARPS, Array
+from decentral.kernels.gpu.arguments import ceil_div, check_array, error_flags, flagged_rows, require, rows_of
+from decentral.kernels.gpu.places import PART, TICKET_WORDS, high_bits, parts_of, place_bytes, sparse_decode, threads_of
 
-DIGIT, BINS, SAMPLES = 11, 2048, 32 * 256
-SEARCH = 6  # size of the struct `Search` in 64-bit words
+DIGIT, BINS = 11, 2048
 
 
 def top_k(
@@ -21,89 +21,54 @@ def top_k(
     k: int,
     low: int,
     values: Array | None,
-    search: Array | None = None,
     bad: Array | None = None,
 ) -> list[int] | None:
     """Encode the k largest magnitudes of each row of `v`, or of `v - minus`. Ties go to the lowest index.
 
     The indices go to `payload[:, start:]`, coded as `Places` with this `low`. The values go to `values` (rows, k), or
     to `payload[:, :start]` if it is None.
-
-    `search` is an int64 array of shape (rows, SEARCH), initially zero, that carries thresholds from one call to the
-    next. It speeds up the search and does not change the result. The C version does not have it.
     """
     rows, d = rows_of(v, minus)
-    require(1 <= k <= d < 1 << 35, f"k = {k} or d = {d} is out of range")
-    check_array("payload", payload, "B", rows, start + place_bytes(d, k, low))
+    real, row_bytes = v.dtype, start + place_bytes(d, k, low)
+    check_array("payload", payload, "B", rows, row_bytes)
     if values is None:
-        require(start == k * v.dtype.itemsize, "start must be the number of bytes of k values")
-        kept = gpu.cupy().empty((rows, k), v.dtype)
+        require(start == k * real.itemsize, "start must be the number of bytes of k values")
+        values, values_bytes = payload, row_bytes
     else:
-        check_array("values", values, v.dtype.char, rows, k)
-        kept = values
-    places, marks = gpu.cupy().empty((rows, k), np.int64), error_flags(bad, rows)
-    if d <= SAMPLES:
-        gpu.launch(f"top_k_short<{REALS[v.dtype.char]}>", rows, v, minus, kept, places, np.int64(d), np.int64(k), marks)
+        check_array("values", values, real.char, rows, k)
+        values_bytes = k * real.itemsize
+    marks = error_flags(bad, rows)
+    arguments = v, minus, values, payload, marks, *_sizes(values_bytes, row_bytes, start, d, k, low)
+    if d <= PART:
+        name = "top_k_short" if d <= TILE else "top_k_middle"
+        gpu.launch(f"{name}<{REALS[real.char]}>", rows, *arguments, threads=threads_of(d))
     else:
-        if search is None:
-            search = gpu.cupy().zeros((rows, SEARCH), np.int64)
-        check_array("search", search, INTEGERS, rows, SEARCH)
-        _select(v, minus, kept, places, search, marks)
-    if values is None:
-        payload[:, :start] = kept.view(np.uint8)
-    pack_places_at(places, d, low, payload, start)
+        blocks, words, sizes = _long_layout(rows, parts_of(rows, d), d, k, real.itemsize)
+        gpu.launch(f"top_k_long<{REALS[real.char]}>", blocks, *arguments, *sizes, gpu.cupy().zeros(words, np.uint32))
     return flagged_rows(marks) if bad is None else None
 
 
-def _select(v: Array, u: Array | None, values: Array, places: Array, search: Array, bad: Array) -> None:
-    """Write the values and indices (rows, k) of `top_k` for long rows, without coding them."""
-    (rows, d), k = v.shape, places.shape[1]
-    cp, real = gpu.cupy(), REALS[v.dtype.char]
-    tiles = ceil_div(d, TILE)
-    rank, capacity = _sample_plan(d, k)
-    above, ties = cp.empty((2, rows, tiles), np.uint32)
-    before = cp.empty((2, rows, tiles), np.int64)
-    slots = cp.empty((rows, tiles, capacity), v.dtype), cp.empty((rows, tiles, capacity), np.uint16)
-    n, width, room = np.int64(rows), np.int64(d), np.int32(capacity)
-    warps = ceil_div(rows * tiles, WARPS)
-
-    gpu.launch(f"top_k_sample<{real}>", rows, v, u, search, width, np.int64(rank))
-    gpu.launch(f"top_k_filter<{real}>", warps, v, u, search, *slots, above, ties, n, width, room, bad)
-    scan = np.int64(tiles), np.int64(k), np.int64(3 * tiles * capacity // 4)
-    gpu.launch("top_k_scan", rows, search, above, ties, *before, *scan, np.int32(1), threads=SCANNERS)
-    bins, kept = cp.zeros((rows, BINS), np.uint32), cp.empty((2, rows, tiles), np.uint32)
-    blocks, bits = min(ceil_div(tiles, WARPS), 512), 31 if real == "float" else 63
-    while bits:
-        shift = max(0, bits - DIGIT)
-        digits = (np.int64(blocks), room, np.int32(bits), np.int32(shift))
-        gpu.launch(f"top_k_digits<{real}>", rows * blocks, v, u, *slots, search, above, ties, bins, width, *digits)
-        gpu.launch("top_k_pick", rows, search, bins, np.int32(shift))
-        bits = shift
-    gpu.launch(f"top_k_count<{real}>", warps, v, u, *slots, search, above, ties, *kept, n, width, room)
-    gpu.launch("top_k_scan", rows, search, *kept, *before, *scan, np.int32(0), threads=SCANNERS)
-    sizes = n, width, np.int64(k), room
-    gpu.launch(f"top_k_write<{real}>", warps, v, u, *slots, search, above, ties, *before, values, places, *sizes)
+@lru_cache(256)
+def _sizes(values_bytes: int, row_bytes: int, start: int, d: int, k: int, low: int) -> tuple[Any, ...]:
+    require(d < 1 << 32, f"d = {d} is out of range")
+    strides = map(np.int64, (values_bytes, row_bytes, start))
+    return *strides, np.uint32(d), np.uint32(k), np.int64(high_bits(d, k, low)), np.int32(low)
 
 
-def _sample_plan(d: int, k: int) -> tuple[int, int]:
-    """Return the rank of the trial threshold in the sample, and the slots per tile for the entries that pass it.
+@lru_cache(256)
+def _long_layout(rows: int, parts: int, d: int, k: int, itemsize: int) -> tuple[int, int, tuple[Any, ...]]:
+    """Return the thread blocks of `top_k_long`, the words of its work space, and the arguments that describe both."""
+    digits, warps = ceil_div(8 * itemsize - 1, DIGIT), parts * WARPS
+    capacity = min(4 * k, d // 4) // warps + LANES  # Of normal entries, up to 2.5 k are candidates.
+    pair = 2 * itemsize // 4  # the words of a slot or a threshold
+    row_words = 4 * ceil_div(pair * (warps * capacity + digits) + digits * BINS + 3 * warps + k, 4)
+    sizes = np.uint32(rows), np.uint32(parts), np.uint32(capacity), np.int64(row_words)
+    return (digits + 3) * rows * parts, TICKET_WORDS + rows * row_words, sizes
 
-    The threshold lies four standard deviations below the k-th largest magnitude. Both numbers affect only the speed.
+
+def top_k_decode(payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float, bad: Array) -> None:
+    """Apply the k entries q of each row of a payload, and flag the invalid rows in `bad`. All other entries stay as they are.
+
+    Without `u`, set out = q. Otherwise set out = u + q unless `out` is None, and u ← u + step · q.
     """
-    expected = k * SAMPLES / d
-    rank = math.ceil(expected + 4 * math.sqrt(expected) + 8)
-    if rank > SAMPLES:
-        return 0, TILE
-    passing = TILE * rank / SAMPLES
-    return rank, min(TILE, LANES * math.ceil((passing + 6 * math.sqrt(passing) + 16) / LANES))
-
-
-def top_k_read(payload: Array, d: int, low: int, places: Array, values: Array, bad: Array) -> None:
-    """Decode the payload of `top_k` into `places` and `values` (rows, k), and flag the invalid rows in `bad`."""
-    rows, k = rows_of(values)
-    row_bytes = k * values.dtype.itemsize + place_bytes(d, k, low)
-    check_array("payload", payload, "B", rows, row_bytes)
-    check_array("places", places, INTEGERS, rows, k)
-    check_array("bad", bad, "i", rows)
-    sizes = map(np.int64, (d, k, high_bits(d, k, low), row_bytes))
-    gpu.launch(f"top_k_read<{REALS[values.dtype.char]}>", rows, payload, places, values, *sizes, np.int32(low), bad)
+    sparse_decode(payload, u, out, k, low, step, bad, values_first=True)

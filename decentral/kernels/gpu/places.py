@@ -1,35 +1,39 @@
-"""The indices of a sparse message: their code, their draw, and the scattering of values to them."""
+"""The indices of a sparse message: their code, and the scattering of values to them."""
+
+from functools import lru_cache
+from typing import Any
 
 import numpy as np
 
 from decentral.kernels import gpu
-from decentral.kernels.gpu import LANES, REALS, SCANNERS, THREADS, TILE, WARPS, Array
-from decentral.kernels.gpu.arguments import INTEGERS, ceil_div, check_array, error_flags, flagged_rows, require
-from decentral.kernels.gpu.draws import words
+from decentral.kernels.gpu import LANES, REALS, THREADS, TILE, WARPS, Array
+from decentral.kernels.gpu.arguments import INTEGERS, ceil_div, check_array, error_flags, flagged_rows, require, rows_of
+
+PART = WARPS * TILE
+"""A row of up to this many entries has one thread block."""
+BLOCKS = 512
+"""Longer rows are cut until there are about this many thread blocks, which a large GPU holds at once."""
+TICKET_WORDS = 64  # as in parts.cuh
 
 
 def high_bits(d: int, k: int, low: int) -> int:
     return d if low < 0 else k + ((d - 1) >> low) - 1
 
 
+@lru_cache(256)
 def place_bytes(d: int, k: int, low: int) -> int:
     require(1 <= k <= d < 1 << 35 and -1 <= low <= 35, f"k = {k}, d = {d} or low = {low} is out of range")
     return ceil_div(k * max(low, 0) + high_bits(d, k, low), 8)
 
 
-def pack_places(places: Array, d: int, low: int, out: Array) -> None:
-    """Encode increasing indices (rows, k) below d into `out`; see `Places.pack`."""
-    rows, k = places.shape
-    check_array("places", places, INTEGERS, rows, k)
-    check_array("out", out, "B", rows, place_bytes(d, k, low))
-    pack_places_at(places, d, low, out, 0)
+def parts_of(rows: int, d: int) -> int:
+    """Return the number of thread blocks for each row."""
+    return max(1, min(ceil_div(d, PART), BLOCKS // max(rows, 1)))
 
 
-def pack_places_at(places: Array, d: int, low: int, payload: Array, start: int) -> None:
-    rows, k = places.shape
-    words = ceil_div(payload.shape[1] - start, 4)
-    sizes = (np.int64(n) for n in (rows, k, high_bits(d, k, low), payload.shape[1], start))
-    gpu.launch("pack_places", ceil_div(rows * words, THREADS), places, payload, *sizes, np.int32(low))
+def threads_of(d: int) -> int:
+    """Return the threads of a block. A row of up to one tile has one warp."""
+    return LANES if d <= TILE else THREADS
 
 
 def unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array | None = None) -> bool | None:
@@ -38,39 +42,38 @@ def unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array | N
     check_array("places", places, INTEGERS, rows, k)
     check_array("stream", stream, "B", rows, place_bytes(d, k, low))
     marks = error_flags(bad, rows)
-    _unpack_places(stream, d, low, places, marks)
-    sizes = (np.int64(n) for n in (rows, k, d))
-    gpu.launch("check_places", ceil_div(rows * k, THREADS), places, *sizes, marks)
+    _read("unpack_places", stream, 0, d, k, low, places, marks)
     return flagged_rows(marks) is None if bad is None else None
 
 
-def _unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array) -> None:
-    """Decode like `unpack_places`, but allow rows that are longer than their code."""
-    rows, k = places.shape
-    tiles = ceil_div(stream.shape[1], TILE // 8)
-    counts, before = gpu.cupy().empty((rows, tiles), np.uint32), gpu.cupy().empty((rows, tiles), np.int64)
-    n, warps = np.int64(rows), ceil_div(rows * tiles, WARPS)
-    code = *(np.int64(x) for x in (k, high_bits(d, k, low), stream.shape[1], 0)), np.int32(low)
-    gpu.launch("count_places", warps, stream, counts, n, *code)
-    gpu.launch("scan_places", rows, stream, counts, before, places, *code, bad, threads=SCANNERS)
-    gpu.launch("unpack_places", warps, stream, before, places, n, *code)
+def sparse_decode(
+    payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float, bad: Array, values_first: bool
+) -> None:
+    """Apply a payload of k values and their coded indices, as `top_k_decode` describes."""
+    like: Array = out if u is None else u
+    rows, d = rows_of(like, out)
+    real, code_bytes = like.dtype, place_bytes(d, k, low)
+    check_array("payload", payload, "B", rows, k * real.itemsize + code_bytes)
+    check_array("bad", bad, "i", rows)
+    start, values_start = (k * real.itemsize, 0) if values_first else (0, code_bytes)
+    name = f"sparse_decode<{REALS[real.char]}>"
+    _read(name, payload, start, d, k, low, np.int64(values_start), u, out, real.type(step), bad)
 
 
-def sample_places(seed: int, round: int, tag: int, ids: Array, d: int, places: Array) -> None:
-    """Fill `places` (rows, k) with the sorted indices that `sample_batches` draws. There is no C version.
+def _read(name: str, payload: Array, start: int, d: int, k: int, low: int, *outputs: Any) -> None:
+    """Launch a kernel that reads the indices in `payload[:, start:]`."""
+    rows, row_bytes = payload.shape
+    parts, counts = parts_of(rows, d), None
+    sizes = _sizes(row_bytes, start, d, k, low, parts)
+    if parts > 1:
+        counts = gpu.cupy().empty((rows, parts), np.uint32)
+        gpu.launch("count_places", rows * parts, payload, counts, *sizes)
+    gpu.launch(name, rows * parts, payload, counts, *sizes, np.int64(d), *outputs, threads=threads_of(d))
 
-    All steps of Floyd's algorithm run in parallel, with a temporary table of 4 d bytes per row.
-    """
-    rows, k = places.shape
-    require(1 <= k <= d < 1 << 32, f"k = {k} or d = {d} is out of range")
-    check_array("places", places, INTEGERS, rows, k)
-    drawn, first = gpu.cupy().empty((rows, k), np.uint32), gpu.cupy().zeros((rows, d), np.uint32)
-    bits = gpu.cupy().zeros((rows, ceil_div(d, LANES)), np.uint32)
-    words(seed, round, tag, ids, drawn)
-    sizes = tuple(np.int64(n) for n in (rows, k, d))
-    gpu.launch("sample_first", ceil_div(rows * k, THREADS), drawn, first, *sizes)
-    gpu.launch("sample_places", ceil_div(rows * k, THREADS), drawn, first, bits, *sizes)
-    _unpack_places(bits.view(np.uint8), d, -1, places, error_flags(None, rows))
+
+@lru_cache(256)
+def _sizes(row_bytes: int, start: int, d: int, k: int, low: int, parts: int) -> tuple[Any, ...]:
+    return *map(np.int64, (row_bytes, start, k, high_bits(d, k, low))), np.int32(low), np.uint32(parts)
 
 
 def scatter(places: Array, values: Array, out: Array, step: float | None) -> None:

@@ -1,22 +1,29 @@
-"""Signs, top-k, and the indices of sparse messages."""
+"""Signs, top-k, rand-k, and the indices of sparse messages."""
 
+from functools import partial
 from itertools import product
-from typing import Any
 
 import numpy as np
 from numpy.random import Generator
 
-from decentral import kernels
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.sign import NormSign, ScaledSign
-from decentral.compressors.sparse import plain_scatter, plain_write_largest
-from decentral.errors import NonFiniteError, damaged
+from decentral.compressors.sparse import RandK, Sparse, TopK, plain_scatter, plain_write_largest
+from decentral.errors import NonFiniteError
 from decentral.kernels.devices import Flags
-from decentral.kernels.gpu import Array, largest, places, quantizers
-from decentral.kernels.gpu.largest import SAMPLES
-from decentral.random import sample_batches
-from decentral.self_check.operations.operation import BOTH, REALS, Calls, Operation, flagging, key_of, no_parameters
-from decentral.self_check.operations.samples import LONG, ROWS, SHORT, key_arguments, no_flags, scaled_rows, unwritten
+from decentral.kernels.gpu import TILE, Array, largest, places, quantizers, rand_k
+from decentral.kernels.gpu.places import PART
+from decentral.self_check.operations.operation import BOTH, REALS, Calls, Operation, Parameters, flagging, key_of
+from decentral.self_check.operations.samples import (
+    KEY,
+    LONG,
+    ROWS,
+    SHORT,
+    key_arguments,
+    no_flags,
+    scaled_rows,
+    unwritten,
+)
 
 
 @flagging
@@ -46,6 +53,11 @@ def _sign_decode_calls(rng: Generator, real: str) -> Calls:
     yield NormSign().plain_encode(scaled_rows(rng, real), None), unwritten((ROWS, LONG), real), no_flags()
 
 
+def _sample_length(d: int) -> int:
+    """Return the length of a sample whose rows have a warp, a thread block or several of these, as those of length d do."""
+    return SHORT if d <= TILE else LONG if d <= PART else PART + LONG
+
+
 def _code(bitmap: bool, d: int = LONG) -> Places:
     return places_of(d, d // 2 if bitmap else d // 50)
 
@@ -55,9 +67,7 @@ def _places(rng: Generator, code: Places) -> Array:
 
 
 @flagging
-def _top_k(
-    v: Array, minus: Array | None, payload: Array, start: int, k: int, low: int, values: Array | None, search: Any
-) -> None:
+def _top_k(v: Array, minus: Array | None, payload: Array, start: int, k: int, low: int, values: Array | None) -> None:
     v = v if minus is None else v - minus
     finite = np.isfinite(v)
     plain_write_largest(np.where(finite, v, v.dtype.type(0)), places_of(v.shape[1], k), payload, values)
@@ -65,39 +75,84 @@ def _top_k(
         raise NonFiniteError(rows)
 
 
-def _top_k_calls(rng: Generator, real: str, bitmap: bool, sampled: bool) -> Calls:
-    code = _code(bitmap, SAMPLES + LONG if sampled else LONG)
+def _top_k_calls(rng: Generator, real: str, bitmap: bool, d: int) -> Calls:
+    code = _code(bitmap, d)
     for minus, values in (None, None), (scaled_rows(rng, real, code.d), unwritten((ROWS, code.k), real)):
         start = code.k * np.dtype(real).itemsize if values is None else 0
         payload = unwritten((ROWS, start + code.nbytes), np.uint8)
-        yield scaled_rows(rng, real, code.d), minus, payload, start, code.k, code.low, values, None, no_flags()
+        yield scaled_rows(rng, real, code.d), minus, payload, start, code.k, code.low, values, no_flags()
 
 
 @flagging
-def _top_k_read(payload: Array, d: int, low: int, places: Array, values: Array) -> None:
-    k = places.shape[1]
-    cut = k * values.dtype.itemsize
-    values[...] = payload[:, :cut].copy().view(values.dtype)
-    places[...] = 0
-    places[...] = places_of(d, k).plain_unpack(payload[:, cut:].copy())
-    if not np.isfinite(values).all():
-        raise damaged("NaN or infinite entries")
+def _decode(
+    kind: type[Sparse], payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float
+) -> None:
+    like: Array = out if u is None else u
+    at, q = kind(k)._read(payload, like.shape[1], like.dtype)
+    if out is not None:
+        np.put_along_axis(out, at, q if u is None else np.take_along_axis(u, at, axis=1) + q, axis=1)
+    if u is not None:
+        plain_scatter(at, q, u, step)
 
 
-def _top_k_read_calls(rng: Generator, real: str, bitmap: bool) -> Calls:
-    code = _code(bitmap)
-    values = scaled_rows(rng, real, code.k)
-    payload = np.concatenate((values.view(np.uint8), code.plain_pack(_places(rng, code))), axis=1)
-    yield payload, code.d, code.low, unwritten(values.shape, np.int64), unwritten(values.shape, real), no_flags()
+def _decode_calls(kind: type[Sparse], rng: Generator, real: str, code: Places) -> Calls:
+    payload = kind(code.k).encode(scaled_rows(rng, real, code.d), KEY)
+    for u in None, scaled_rows(rng, real, code.d):
+        yield payload, u, unwritten((ROWS, code.d), real), code.k, code.low, 0.3, no_flags()
 
 
-def _pack_places(places: Array, d: int, low: int, out: Array) -> None:
-    out[...] = places_of(d, places.shape[1]).plain_pack(places)
+def _top_k_decode_calls(rng: Generator, real: str, bitmap: bool, d: int) -> Calls:
+    return _decode_calls(TopK, rng, real, _code(bitmap, d))
 
 
-def _pack_places_calls(rng: Generator, bitmap: bool) -> Calls:
-    code = _code(bitmap)
-    yield _places(rng, code), code.d, code.low, unwritten((ROWS, code.nbytes), np.uint8)
+def _top_k_parameters(like: Array, low: int) -> Parameters:
+    return like.dtype.char, low < 0, _sample_length(like.shape[1])
+
+
+def _rand_k_code(sends_seed: bool, d: int) -> Places:
+    return places_of(d, d // 4 if sends_seed else 2)
+
+
+@flagging
+def _rand_k_encode(
+    seed: int,
+    round: int,
+    tag: int,
+    ids: Array,
+    v: Array,
+    minus: Array | None,
+    payload: Array,
+    k: int,
+    low: int,
+    contracted: bool,
+) -> None:
+    payload[...] = 0
+    v = v if minus is None else v - minus
+    payload[...] = RandK(k, contracted=contracted).plain_encode(v, key_of(seed, round, tag, ids))
+
+
+def _rand_k_encode_calls(rng: Generator, real: str, sends_seed: bool, d: int) -> Calls:
+    code = _rand_k_code(sends_seed, d)
+    for minus, contracted in (None, False), (scaled_rows(rng, real, d), True):
+        payload = unwritten((ROWS, RandK(code.k).nbytes(d, real)), np.uint8)
+        yield *key_arguments(), scaled_rows(rng, real, d), minus, payload, code.k, code.low, contracted, no_flags()
+
+
+def _rand_k_decode_calls(rng: Generator, real: str, sends_seed: bool, d: int) -> Calls:
+    return _decode_calls(RandK, rng, real, _rand_k_code(sends_seed, d))
+
+
+def _rand_k_parameters(like: Array, k: int, low: int) -> Parameters:
+    d = like.shape[1]
+    return like.dtype.char, places.place_bytes(d, k, low) > rand_k.SEED_BYTES, _sample_length(d)
+
+
+def _rand_k_cases(widths: tuple[int, ...]) -> list[Parameters]:
+    return [(real, *case) for real in REALS for case in ((True, SHORT), (False, LONG), (True, PART + LONG))]
+
+
+def _top_k_cases(widths: tuple[int, ...]) -> list[Parameters]:
+    return [(real, *case) for real in REALS for case in ((False, SHORT), (True, LONG), (False, PART + LONG))]
 
 
 @flagging
@@ -106,21 +161,9 @@ def _unpack_places(stream: Array, d: int, low: int, places: Array) -> None:
     places[...] = places_of(d, places.shape[1]).plain_unpack(stream)
 
 
-def _unpack_places_calls(rng: Generator, bitmap: bool) -> Calls:
-    code = _code(bitmap)
+def _unpack_places_calls(rng: Generator, bitmap: bool, d: int) -> Calls:
+    code = _code(bitmap, d)
     yield code.plain_pack(_places(rng, code)), code.d, code.low, unwritten((ROWS, code.k), np.int64), no_flags()
-
-
-def _sample_places(seed: int, round: int, tag: int, ids: Array, d: int, places: Array) -> None:
-    """The CPU draws them, because Floyd's algorithm would take several array operations for each index."""
-    xp = kernels.namespace(ids)
-    key = key_of(seed, round, tag, ids if xp is np else xp.asnumpy(ids))
-    drawn = sample_batches(key, np.full(len(ids), d, np.int64), places.shape[1])
-    places[...] = xp.asarray(np.sort(drawn, axis=1))
-
-
-def _sample_places_calls(rng: Generator) -> Calls:
-    yield *key_arguments(), SHORT, unwritten((ROWS, SHORT // 2), np.int64)
 
 
 def _scatter_calls(rng: Generator, real: str, add: bool) -> Calls:
@@ -151,41 +194,42 @@ OPERATIONS = (
         c="sparse",
         cuda=largest.top_k,
         sample=_top_k_calls,
-        parameters=lambda v, minus, payload, start, k, low, *_: (v.dtype.char, low < 0, v.shape[1] > SAMPLES),
-        cases=lambda widths: [(real, bitmap, not bitmap) for real, bitmap in product(REALS, BOTH)],
+        parameters=lambda v, minus, payload, start, k, low, *_: _top_k_parameters(v, low),
+        cases=_top_k_cases,
         flags=Flags.SENT,
     ),
     Operation(
-        numpy=_top_k_read,
-        cuda=largest.top_k_read,
-        sample=_top_k_read_calls,
-        parameters=lambda payload, d, low, places, values, bad: (values.dtype.char, low < 0),
-        cases=lambda widths: product(REALS, BOTH),
+        numpy=partial(_decode, TopK),
+        cuda=largest.top_k_decode,
+        sample=_top_k_decode_calls,
+        parameters=lambda payload, u, out, k, low, *_: _top_k_parameters(out if u is None else u, low),
+        cases=_top_k_cases,
         flags=Flags.RECEIVED,
     ),
     Operation(
-        numpy=_pack_places,
-        c="sparse",
-        cuda=places.pack_places,
-        sample=_pack_places_calls,
-        parameters=lambda places, d, low, out: (low < 0,),
-        cases=lambda widths: product(BOTH),
+        numpy=_rand_k_encode,
+        cuda=rand_k.rand_k_encode,
+        sample=_rand_k_encode_calls,
+        parameters=lambda seed, round, tag, ids, v, minus, payload, k, low, *_: _rand_k_parameters(v, k, low),
+        cases=_rand_k_cases,
+        flags=Flags.SENT,
+    ),
+    Operation(
+        numpy=partial(_decode, RandK),
+        cuda=rand_k.rand_k_decode,
+        sample=_rand_k_decode_calls,
+        parameters=lambda payload, u, out, k, low, *_: _rand_k_parameters(out if u is None else u, k, low),
+        cases=_rand_k_cases,
+        flags=Flags.RECEIVED,
     ),
     Operation(
         numpy=_unpack_places,
         c="sparse",
         cuda=places.unpack_places,
         sample=_unpack_places_calls,
-        parameters=lambda stream, d, low, *_: (low < 0,),
-        cases=lambda widths: product(BOTH),
+        parameters=lambda stream, d, low, *_: (low < 0, _sample_length(d)),
+        cases=lambda widths: [(True, SHORT), (False, PART + LONG)],
         flags=Flags.RECEIVED,
-    ),
-    Operation(
-        numpy=_sample_places,
-        cuda=places.sample_places,
-        sample=_sample_places_calls,
-        parameters=no_parameters,
-        cases=lambda widths: [()],
     ),
     Operation(
         numpy=plain_scatter,

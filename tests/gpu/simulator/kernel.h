@@ -11,7 +11,7 @@
     X(fma) X(sqrt) X(rsqrt) X(rcp) X(ex2) X(lg2) X(sin) X(cos) X(copysign) \
     X(ld) X(st) X(atom) X(red) \
     X(bra) X(ret) X(exit) X(trap) \
-    X(bar) X(shfl) X(vote) X(redux) X(activemask)
+    X(bar) X(membar) X(nanosleep) X(shfl) X(vote) X(redux) X(activemask)
 #define MODIFIERS(X) \
     X(ftz) X(sat) X(rz) X(rm) X(rp) X(rni) X(rzi) X(rmi) X(rpi) \
     X(hi) X(wide) X(cc) X(relu) X(shiftamt) X(l) X(clamp) \

@@ -314,7 +314,10 @@ class Parser {
         const string &mnemonic = tokens.take();
         const string name = mnemonic.substr(0, mnemonic.find('.'));
         if (name == "call") return parse_call(instruction);
-        if (name == "membar" || name == "fence") return; // all accesses are ordered here
+        if (name == "membar" || name == "fence") { // of any scope
+            instruction.opcode = op_membar;
+            return kernel.code.push_back(instruction);
+        }
         if (name == "prefetch") return tokens.skip_past(";"); // there is no cache
         if (!OPCODE_NAMES.count(name)) refuse(mnemonic);
         instruction.opcode = OPCODE_NAMES.at(name);

@@ -8,10 +8,16 @@ bool same_block(u32 thread, u32 other) { return thread / MAX_THREADS == other / 
 
 bool same_warp(u32 thread, u32 other) { return thread / WARP_SIZE == other / WARP_SIZE; }
 
+// Whether the earlier block has passed a barrier and a fence since its access, and this one has passed a fence.
+bool is_published(const Block &block, const Access &access, Stamp earlier) {
+    return earlier.time < block.published[earlier.thread / MAX_THREADS] && block.published[access.thread / MAX_THREADS];
+}
+
 // Whether nothing orders an earlier access before this one. Within the warp, all before `warp_ordered` are ordered.
 bool is_concurrent(const Block &block, const Access &access, Stamp earlier, Time warp_ordered) {
     if (earlier.time < block.launched || earlier.thread == access.thread) return false;
-    if (!same_block(earlier.thread, access.thread)) return access.region != &block.shared;
+    if (!same_block(earlier.thread, access.thread))
+        return access.region != &block.shared && !is_published(block, access, earlier);
     if (earlier.time < block.last_barrier) return false;
     return !same_warp(earlier.thread, access.thread) || earlier.time >= warp_ordered;
 }

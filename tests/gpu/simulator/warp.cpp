@@ -111,6 +111,8 @@ void execute(Warp &warp, const Instruction &instruction, Mask active) {
     case op_red: return access_memory(warp, instruction, active);
     case op_unpack: return unpack(warp, instruction, active);
     case op_bar: warp.last_barrier = now; return;
+    case op_membar: warp.block->published[warp.first_thread / MAX_THREADS] = warp.block->last_barrier; return;
+    case op_nanosleep: throw Fault{LAUNCH_FAILED, "a block waits for one that has not started"};
     case op_trap: throw Fault{FAILED_ASSERTION, "trap or failed assertion"};
     default:
         Lanes result;

@@ -11,6 +11,7 @@ struct Block {
     Region shared, arguments;
     bool looks_for_races; // until the first one of the launch
     Time launched, last_barrier;
+    vector<Time> published; // for each block of the grid: the last barrier before its last fence, or 0
 };
 
 struct Warp {

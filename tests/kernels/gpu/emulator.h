@@ -172,6 +172,8 @@ int launch(void (*kernel)(A...), long long first, long long last, int threads, v
 #define blockIdx emulator::block_index
 #define blockDim emulator::block_size
 
+inline void __threadfence() {}
+inline void __nanosleep(unsigned) { emulator::fail("a block waits for one that has not started"); }
 inline void __syncwarp() { emulator::gather("__syncwarp", 0xFFFFFFFFu, 0); }
 inline void __syncthreads() { emulator::meet(emulator::block.barrier, "__syncthreads", 0, 0); }
 
@@ -199,9 +201,17 @@ inline unsigned __reduce_max_sync(unsigned mask, unsigned value) {
     for (int i = 0; i < 32; i++) most = std::max(most, emulator::read<unsigned>(values, i));
     return most;
 }
+
+inline unsigned __reduce_add_sync(unsigned mask, unsigned value) {
+    const uint64_t *values = emulator::gather("__reduce_add_sync", mask, value);
+    unsigned sum = 0;
+    for (int i = 0; i < 32; i++) sum += emulator::read<unsigned>(values, i);
+    return sum;
+}
 #endif
 
 inline unsigned atomicAdd(unsigned *to, unsigned value) { return (*to += value) - value; }
+inline unsigned atomicExch(unsigned *to, unsigned value) { return std::exchange(*to, value); }
 inline unsigned atomicMax(unsigned *to, unsigned value) { const unsigned old = *to; return *to = std::max(old, value), old; }
 inline unsigned atomicOr(unsigned *to, unsigned value) { const unsigned old = *to; return *to |= value, old; }
 inline int __popc(unsigned x) { return __builtin_popcount(x); }

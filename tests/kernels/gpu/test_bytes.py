@@ -2,7 +2,6 @@
 
 import copy
 import itertools
-import math
 import mmap
 import sys
 
@@ -10,13 +9,12 @@ import numpy as np
 import pytest
 
 from decentral import kernels
-from decentral.compressors import QSGD, Absolute, Eden, LowBit, NormSign, Quantize, ScaledSign
+from decentral.compressors import QSGD, Absolute, Eden, LowBit, NormSign, Quantize, RandK, ScaledSign, TopK
 from decentral.compressors.base import LARGEST_SCALE, SMALLEST_SCALE, pack
 from decentral.compressors.grid import grid_of, pack_tiles
 from decentral.compressors.places import places_of
 from decentral.errors import NonFiniteError, TransportError
 from decentral.kernels import gpu
-from decentral.kernels.gpu import largest as selection
 from decentral.kernels.gpu import quantizers
 from decentral.random import Key, Purpose, philox4x32, sample_batches
 from tests.support.operations import launchers
@@ -81,41 +79,6 @@ def test_draws(device, count):
     launchers.halves(*KEY.constants, device.give(KEY.ids), halves)
     assert same_bits(device.take(words), KEY.words(count)) and kept_words()
     assert same_bits(device.take(halves), KEY.halves(count)) and kept_halves()
-
-
-@pytest.mark.parametrize(
-    "d, k",
-    [
-        (1, 1),
-        (2, 1),
-        (5, 3),
-        (32, 32),
-        (33, 1),
-        (100, 10),
-        (100, 99),
-        (1025, 500),
-        (3000, 2999),
-        (20000, 2000),
-        (9000, 8999),
-    ],
-)
-def test_places_that_are_drawn(device, d, k):
-    """Floyd's steps at once are Floyd's steps one after the other; where k is large most draws were taken before."""
-    expected = np.sort(sample_batches(KEY, np.full(5, d), k), axis=1)
-    places, kept = guarded(device, (5, k), np.int64)
-    launchers.sample_places(*KEY.constants, device.give(KEY.ids), d, places)
-    np.testing.assert_array_equal(device.take(places), expected)
-    assert kept()
-
-
-def test_places_that_are_drawn_from_few(device):
-    """Of 30 keys, for every k and d up to 5: chains of own places of many forms."""
-    key = Key(3, Purpose.TEST, 0, np.arange(30))
-    for d in range(1, 6):
-        for k in range(1, d + 1):
-            places = device.give(np.zeros((30, k), np.int64))
-            launchers.sample_places(*key.constants, device.give(key.ids), d, places)
-            np.testing.assert_array_equal(device.take(places), np.sort(sample_batches(key, np.full(30, d), k), axis=1))
 
 
 # --- the quantizer -------------------------------------------------------------------------------------------------------
@@ -449,23 +412,6 @@ def largest(v, k):
     return np.sort(np.argsort(-np.abs(v), axis=1, kind="stable")[:, :k], axis=1)
 
 
-@pytest.fixture
-def states(monkeypatch):
-    """What became of each search of a row."""
-    seen, launch = [], gpu.launch
-
-    def watch(name, blocks, *args, **options):
-        launch(name, blocks, *args, **options)
-        if name == "top_k_scan" and args[-1] == 1:
-            seen.extend(gpu.cupy().asnumpy(args[0])[:, 2].tolist())
-
-    monkeypatch.setattr(gpu, "launch", watch)
-    return seen
-
-
-SEARCHING, SETTLED, REREAD = range(3)
-
-
 def check_top_k(device, v, k):
     """The payload, the values apart, and back."""
     d, size = v.shape[1], k * v.dtype.itemsize
@@ -484,6 +430,11 @@ def check_top_k(device, v, k):
     out = device.give(np.full(v.shape, np.nan, v.dtype))
     launchers.scatter(places, device.give(values), out, None)
     assert same_bits(device.take(out), expected) and kept()
+
+    (out, kept), bad = guarded(device, v.shape, v.dtype), device.give(np.zeros(len(v), np.int32))
+    out[...] = 0
+    launchers.top_k_decode(payload, None, out, k, code.low, 0.0, bad)
+    assert same_bits(device.take(out), expected) and kept() and not device.take(bad).any()
 
 
 def check_top_k_of_a_difference(device, v, k):
@@ -506,14 +457,13 @@ def fill(places, values, d):
     return out
 
 
-@pytest.mark.parametrize("d", [1, 5, 32, 33, 1023, 1025, 2100, 8192])
-def test_top_k_of_short_rows(device, dtype, states, d):
+@pytest.mark.parametrize("d", [1, 5, 32, 33, 129, 1023, 1024, 1025, 2100, 8192, 8193])
+def test_top_k_of_short_rows(device, dtype, d):
     for k in {1, d}:
         check_top_k(device, rows_of(d, dtype)[2:4], k)
     check_top_k(device, rows_of(d, dtype), (d + 1) // 2)
     check_top_k_of_a_difference(device, rows_of(d, dtype)[2:4], (d + 1) // 2)
     check_top_k(device, np.sign(rows_of(d, dtype))[[0, 3]], (d + 1) // 2)  # ties and zeros
-    assert not states  # They need no search over several launches.
 
 
 LONG = 20000
@@ -524,180 +474,103 @@ def long_rows(dtype):
     normal = rng.standard_normal(LONG)
     clustered = normal.copy()
     clustered[5000:6500] += 10  # more than the slots of its tiles
-    missed, seen = normal.copy(), normal.copy()
-    sampled = np.zeros(LONG, bool)
-    sampled[np.arange(8192) * (LONG // 8192)] = True
-    missed[sampled] *= 0.01  # the sample sees nothing large: a threshold that almost all pass
-    seen[~sampled] *= 0.01  # it sees all that is large: too high a threshold for a large k
     return {
-        "normal": (normal, SEARCHING),
-        "clustered": (clustered, SEARCHING),
-        "missed": (missed, SEARCHING),
-        "seen": (seen, REREAD),
-        "constant": (np.full(LONG, -0.7), SETTLED),
-        "zeros": (np.zeros(LONG), SETTLED),
-        "mostly zeros": (normal * (rng.random(LONG) < 0.005), SETTLED),
-        "ties": (np.round(normal), None),
-        "lognormal": (np.exp(4 * normal), SEARCHING),
-        "subnormal": (np.round(normal * 9) * 1e-44, None),
-        "one spike": (np.where(np.arange(LONG) == LONG - 1, -3.0, 0.0), None),
+        "normal": normal,
+        "clustered": clustered,
+        "constant": np.full(LONG, -0.7),
+        "nearly constant": 1 + np.finfo(dtype).eps * rng.integers(0, 300, LONG),  # Only the last digit differs.
+        "zeros": np.zeros(LONG),
+        "mostly zeros": normal * (rng.random(LONG) < 0.005),
+        "ties": np.round(normal),
+        "lognormal": np.exp(4 * normal),
+        "subnormal": np.round(normal * 9) * 1e-44,
+        "one spike": np.where(np.arange(LONG) == LONG - 1, -3.0, 0.0),
     }
 
 
 @pytest.mark.parametrize("name", long_rows(np.float64))
-def test_top_k_of_long_rows(device, dtype, states, name):
-    row, state = long_rows(dtype)[name]
-    v = row.astype(dtype)[None]
-    for k in (200, 15000) if name == "seen" else (1, 200, LONG) if name == "ties" else (200, 2000):
-        del states[:]
+def test_top_k_of_long_rows(device, dtype, name):
+    v = long_rows(dtype)[name].astype(dtype)[None]
+    for k in (1, 200, LONG) if name == "ties" else (200, 2000):
         check_top_k(device, v, k)
-        if state is not None and k == (15000 if name == "seen" else 200):
-            assert states == [state]
-    if name in ("normal", "seen"):  # the first searches among slots, the second among rows
-        check_top_k_of_a_difference(device, v, 2000 if name == "normal" else 15000)
+    if name == "normal":  # The slots hold the candidates of the first, and not those of the second.
+        check_top_k_of_a_difference(device, v, 200)
+        check_top_k_of_a_difference(device, v, 15000)
 
 
-@pytest.mark.parametrize("dtype", [np.float64])  # the search does not depend on the type
-def test_top_k_of_rows_in_different_states(device, dtype, states):
-    v = np.stack([row for row, _ in long_rows(dtype).values()]).astype(dtype)
-    check_top_k(device, v, 9000)
-    assert set(states) == {SEARCHING, SETTLED, REREAD}
-    v[1, 77], v[4, -1] = np.nan, np.inf
-    code, values = places_of(LONG, 5), device.give(np.zeros((len(v), 5), dtype))
+@pytest.mark.parametrize("blocks", [1, 8, 512])
+def test_top_k_of_several_long_rows(device, dtype, monkeypatch, blocks):
+    """With one, two and three thread blocks for each."""
+    monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", blocks)
+    rows = long_rows(dtype)
+    check_top_k(device, np.stack([rows[name] for name in ("normal", "clustered", "zeros", "ties")]).astype(dtype), 300)
+
+
+@pytest.mark.parametrize("d", [40, 1100, 9000])
+def test_top_k_refuses_rows_that_are_not_finite(device, dtype, d):
+    v = rows_of(d, dtype)
+    v[1, 7], v[2, 0], v[4, -1] = np.nan, np.finfo(dtype).max, -np.inf
+    code, values = places_of(d, 5), device.give(np.zeros((len(v), 5), dtype))
     payload = device.give(np.zeros((len(v), 3 + code.nbytes), np.uint8))
     assert launchers.top_k(device.give(v), None, payload, 3, 5, code.low, values) == [1, 4]
     np.testing.assert_array_equal(device.take(payload)[2, 3:], code.pack(largest(v[[2]], 5))[0])
 
 
-LAST, FIT, PAUSE = 3, 4, 64  # columns of a search; the last one is the pause
+# --- rand-k --------------------------------------------------------------------------------------------------------------
 
 
-def rows_that_change(dtype, d, calls):
-    """Rows (10, d) of each call, whose next thresholds are told by the last ones in different ways."""
-    rng = np.random.default_rng(d)
-    slow, shrinking = rng.standard_normal((2, d))
-    for i in range(calls):
-        slow = 0.97 * slow + 0.05 * rng.standard_normal(d)
-        fresh = rng.standard_normal(d)
-        v = np.stack(
-            [
-                slow,
-                shrinking * 0.5**i,
-                shrinking * 0.8**i,
-                fresh * (0 if i in (3, 4) else 1),  # collapses to zeros
-                np.full(d, 1.5 - i / 8) if i >= 3 else fresh,  # becomes constant
-                fresh * (1e6 if i >= 4 else 1),
-                fresh * (1e-6 if i >= 4 else 1),
-                np.where((np.arange(d) == 77) & (i == 3), np.nan, fresh),
-                np.full(d, np.nan) if i in (3, 4) else fresh,
-                np.full(d, np.nan) if i == 1 else fresh,
-            ]
-        )
-        yield v.astype(dtype)
+def check_rand_k(device, v, u, compressor, key=KEY):
+    """The payload of v − u, and what it does to u."""
+    rows, k, low = len(v), compressor.k, compressor.places(v.shape[1]).low
+    expected, bad = compressor.encode(v - u, key), device.give(np.zeros(rows, np.int32))
+    payload, kept = guarded(device, expected.shape, np.uint8)
+    inputs = device.give(key.ids), device.give(v), device.give(u)
+    launchers.rand_k_encode(*key.constants, *inputs, payload, k, low, compressor.contracted, bad)
+    np.testing.assert_array_equal(device.take(payload), expected)
+    estimate, moved = device.give(u), device.give(u)
+    launchers.rand_k_decode(payload, moved, estimate, k, low, 0.3, bad)
+    assert same_bits(device.take(estimate), compressor.advance(expected, u, 0.3)) and same_bits(device.take(moved), u)
+    assert kept() and not device.take(bad).any()
 
 
-def with_search(device, v, u, k, search):
-    """Values and code of top-k as bytes, and the bad rows, which have none."""
-    code, values = places_of(v.shape[1], k), device.give(np.zeros((len(v), k), v.dtype))
-    payload = device.give(np.zeros((len(v), code.nbytes), np.uint8))
-    bad = launchers.top_k(device.give(v), u, payload, 0, k, code.low, values, search)
-    return np.concatenate((device.take(values).view(np.uint8), device.take(payload)), axis=1), bad or []
+@pytest.mark.parametrize(
+    "d, k",
+    [(1, 1), (32, 32), (33, 1), (33, 20), (100, 10), (100, 99), (1025, 500), (3000, 2999),
+     (9000, 8999), (20000, 2), (20000, 3), (20000, 2000)],
+)  # fmt: skip
+def test_rand_k(device, dtype, d, k):
+    """Floyd's steps at once are Floyd's steps one after the other; where k is large most draws were taken before."""
+    v, u = rows_of(d, dtype), rows_of(d, dtype, 1)
+    v[2], u[2] = v[0], u[4]  # Huge entries would overflow.
+    check_rand_k(device, v, u, RandK(k, contracted=k == 99))
 
 
-def by_numpy(v, k):
-    at = largest(v, k)
-    return np.concatenate((np.take_along_axis(v, at, axis=1).view(np.uint8), places_of(v.shape[1], k).pack(at)), axis=1)
+def test_rand_k_of_few_entries(device):
+    """Of 30 keys, for every k and d up to 5: chains of own places of many forms."""
+    key = Key(3, Purpose.TEST, 0, np.arange(30))
+    for d in range(1, 6):
+        for k in range(1, d + 1):
+            check_rand_k(device, *np.random.default_rng(0).standard_normal((2, 30, d)), RandK(k), key)
 
 
-def threshold(v, k):
-    return np.sort(np.abs(v))[:, -k].view(np.uint32 if v.dtype == np.float32 else np.uint64).astype(np.int64)
+def test_rand_k_of_long_rows_with_one_block_each(device, monkeypatch):
+    monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", 1)
+    check_rand_k(device, *np.random.default_rng(0).standard_normal((2, 5, 9000)), RandK(700))
 
 
-@pytest.fixture
-def guesses(monkeypatch):
-    """Of each call the rows whose threshold was guessed, and the searches with which the filter began."""
-    seen, launch = [], gpu.launch
-
-    def watch(name, blocks, *args, **options):
-        launch(name, blocks, *args, **options)
-        if name.startswith("top_k_sample"):
-            search = gpu.cupy().asnumpy(args[2])
-            seen.append((np.flatnonzero(search[:, -1] == PAUSE).tolist(), search.copy()))
-
-    monkeypatch.setattr(gpu, "launch", watch)
-    return seen
-
-
-@pytest.mark.parametrize("dtype", [np.float64])  # the search does not depend on the type
-def test_thresholds_of_the_last_call_change_no_byte(device, dtype, states, guesses):
-    d, k = 9000, 300
-    search = device.give(np.zeros((10, selection.SEARCH), np.int64))
-    for v in rows_that_change(dtype, d, calls=8):
-        bytes_, bad = with_search(device, v, None, k, search)
-        assert bad == np.flatnonzero(~np.isfinite(v).all(axis=1)).tolist()
-        good = np.setdiff1d(np.arange(10), bad)
-        np.testing.assert_array_equal(bytes_[good], by_numpy(v[good], k))
-        np.testing.assert_array_equal(device.take(search)[good, 0], threshold(v[good], k))
-    assert [rows for rows, _ in guesses] == [
-        *([], []),  # two thresholds make a guess
-        *(
-            [0, 1, 2, 3, 4, 5, 6, 7, 8],
-            [0, 1, 2, 3, 4, 5, 6, 7, 8, 9],
-        ),  # the last fails for 3, and lets too much pass of 4 and 8
-        [0, 1, 2, 5, 6, 7, 9],  # and this one for 5 and 6
-        *([0, 1, 2, 7, 9], [0, 1, 2, 7, 9], [0, 1, 2, 7, 9]),
-    ]
-
-
-@pytest.mark.parametrize("dtype", [np.float64])  # the search does not depend on the type
-def test_a_guess_follows_the_last_thresholds(device, dtype, guesses):
-    """Part of what they lead to; where it fails, the row is sampled for a while."""
-    d, k = 9000, 300
-    rng = np.random.default_rng(0)
-    v, search = rng.standard_normal((1, d)).astype(dtype), device.give(np.zeros((1, selection.SEARCH), np.int64))
-    factors = [1, 0.95, 0.9, 0.91, *[1e-3] * 7]
-    t = [threshold(dtype(f) * v, k).view(dtype)[0] for f in factors]
-    for i, f in enumerate(factors):
-        assert (with_search(device, dtype(f) * v, None, k, search)[0] == by_numpy(dtype(f) * v, k)).all()
-        if i == 5:
-            assert device.take(search)[0, -1] == PAUSE - 1
-            search[0, -1] = 2  # as if all but two of its calls had passed
-    for i, (rows, begun) in enumerate(guesses):
-        guessed = 2 <= i <= 4 or i > 7  # the fifth of them, i = 4, passes nothing
-        assert rows == ([0] if guessed else []), i
-        if guessed:
-            found, part = begun[0, :1].view(dtype)[0], 1 - 2.0 ** -(3 + begun[0, FIT])
-            np.testing.assert_allclose(found, part * t[i - 1] * min(1, t[i - 1] / t[i - 2]), rtol=1e-6)
-
-
-def test_a_guess_moves_nearer_where_much_passes(device, dtype, guesses):
-    """And away where little does: with 400 entries between 0.875 and 0.9375 of the threshold, in turns."""
-    v, search = np.full((1, 9000), 0.01, dtype), device.give(np.zeros((1, selection.SEARCH), np.int64))
-    v[0, :300], v[0, 300:700] = 1 + np.arange(300) / 300, 0.9
-    v = np.random.default_rng(0).permuted(v, axis=1)
-    for _ in range(7):
-        assert (with_search(device, v, None, 300, search)[0] == by_numpy(v, 300)).all()
-    assert [begun[0, FIT] for _, begun in guesses] == [0, 0, 0, 1, 0, 1, 0]
-    assert [len(rows) for rows, _ in guesses] == [0, 0, 1, 1, 1, 1, 1]
-
-
-@pytest.mark.parametrize("dtype", [np.float64])  # the search does not depend on the type
-def test_a_search_of_other_rows_changes_no_byte(device, dtype):
-    """Of another k, of a difference, of short rows, and numbers that no call leaves."""
-    d, rng = 9000, np.random.default_rng(0)
-    v, u = rng.standard_normal((2, d)).astype(dtype), rng.standard_normal((2, d)).astype(dtype)
-    search = device.give(np.zeros((2, selection.SEARCH), np.int64))
-    for _ in range(3):
-        short = np.ascontiguousarray(v[:, :8192])
-        assert (with_search(device, short, None, 60, search)[0] == by_numpy(short, 60)).all()
-    for k, minus in ((20, None), (20, u), (2000, None), (20, None), (8990, u), (8990, None), (20, u)):
-        found, _ = with_search(device, v, None if minus is None else device.give(minus), k, search)
-        assert (found == by_numpy(v if minus is None else v - minus, k)).all()
-    for trial in range(6):
-        search = rng.integers(-(2**63), 2**63, (2, selection.SEARCH)) >> rng.integers(0, 63, (2, selection.SEARCH))
-        search[:, FIT:] = trial - 2, trial % 2 * 64
-        for _ in range(2):
-            assert (with_search(device, v, None, 300, search := device.give(search))[0] == by_numpy(v, 300)).all()
+@pytest.mark.parametrize("d", [40, 1100, 9000])
+def test_rand_k_refuses_what_the_cpu_refuses(device, dtype, d):
+    """An entry that is not finite, even if it is not drawn; a scaled one that overflows; and such a value in a payload."""
+    compressor, v = RandK(10), np.ones((5, d), dtype)
+    payload, low = compressor.encode(v, KEY), compressor.places(d).low
+    v[0, -1], v[2], v[3, 0] = np.nan, np.finfo(dtype).max / 2, -np.inf
+    bad, inputs = device.give(np.zeros(5, np.int32)), (device.give(KEY.ids), device.give(v), None)
+    launchers.rand_k_encode(*KEY.constants, *inputs, device.give(payload), 10, low, False, bad)
+    assert device.take(bad).tolist() == [1, 0, 1, 1, 0]
+    payload[1, -2:] = 0xFF
+    bad = device.give(np.zeros(5, np.int32))
+    launchers.rand_k_decode(device.give(payload), None, device.give(v), 10, low, 0.0, bad)
+    assert device.take(bad).tolist() == [0, 1, 0, 0, 0]
 
 
 # --- places --------------------------------------------------------------------------------------------------------------
@@ -707,24 +580,22 @@ FEW, MANY = [(1, 1), (2, 1), (33, 33), (100, 10), (2**34, 1), (2**34, 20)], [(10
 
 
 @pytest.mark.parametrize("d, k", FEW + MANY)
-def test_places(device, d, k):
+def test_places(device, monkeypatch, d, k):
+    monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", 12)
     rng, code = np.random.default_rng(k), places_of(d, k)
     draws = (
         rng.choice(d, k, replace=False) if d < 10**6 else np.unique(rng.integers(0, d, 9 * k))[:k] for _ in range(3)
     )
     at = np.sort(np.stack(list(draws)))
     at[0], at[1, -1] = np.arange(d - k, d), d - 1
-    expected, low = code.pack(at), code.low
-    stream, kept = guarded(device, expected.shape, np.uint8)
-    launchers.pack_places(device.give(at), d, low, stream)
-    np.testing.assert_array_equal(device.take(stream), expected)
+    stream, low = device.give(code.pack(at)), code.low
     places, kept_places = guarded(device, at.shape, np.int64)
     assert launchers.unpack_places(stream, d, low, places)
     np.testing.assert_array_equal(device.take(places), at)
-    assert kept() and kept_places()
+    assert kept_places()
 
 
-@pytest.mark.parametrize("d, k", [(33, 30), (100, 10), (5000, 40)])
+@pytest.mark.parametrize("d, k", [(33, 30), (100, 10), (5000, 40), (9000, 200)])
 def test_bytes_that_are_no_places_are_seen(device, d, k):
     """As the NumPy code sees them, row by row, for random bits that are sometimes places and mostly not."""
     rng, code = np.random.default_rng(d), places_of(d, k)
@@ -844,77 +715,60 @@ def test_places_beyond_2_to_the_31(emulator, emulate, monkeypatch):
     assert not signs[0, 4 + start // 8 - 1024 : 4 + start // 8].any()
 
 
-@pytest.mark.parametrize("case", ["rows", "slots", "difference", "reread"])
-def test_top_k_beyond_2_to_the_32(emulator, emulate, monkeypatch, states, case):
-    """Of a row of 3 2^31 + 1029 entries the first block and the last of each kernel, as if no other tiles had large entries.
-
-    Tiles that their slots do not hold, slots whose number is beyond 2^32, a difference, and a threshold that is too high.
-    """
+@pytest.fixture
+def ends_of_rows(emulator, emulate, monkeypatch):
+    """Emulate only the first and the last part of a row in each phase, with the smallest parts, and memory that costs nothing."""
     emulate(emulator)
-    d, k, start = 3 * 2**31 + 1029, 300, 3 * 2**31
-    plan, launch = selection._sample_plan, gpu.launch
-    monkeypatch.setattr(
-        emulator, "empty", lambda shape, dtype: huge(math.prod(np.atleast_1d(shape)), dtype).reshape(shape)
-    )
-    monkeypatch.setattr(
-        selection,
-        "_sample_plan",
-        lambda d, k: (plan(d, k)[0], gpu.TILE if case in ("slots", "reread") else plan(d, k)[1]),
-    )
+    launch = gpu.launch
+    monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", 2**20)
+    for name in "empty", "zeros":
+        monkeypatch.setattr(emulator, name, lambda shape, dtype: huge(np.prod(shape), dtype).reshape(shape))
 
-    def two_blocks(name, blocks, *args, **options):
-        if name.startswith("top_k_digits"):  # as many blocks as have a tile for each warp
-            blocks, args = -(-d // 8192), (*args[:9], np.int64(-(-d // 8192)), *args[10:])
-        for block in {0, blocks - 1}:
-            monkeypatch.setattr(emulator, "first_block", block)
-            launch(name, block + 1, *args, **options)
+    def launch_ends(name, blocks, *args, **options):
+        parts = -(-HUGE_ROW // 8192)
+        for ticket in (first + part for first in range(0, blocks, parts) for part in (0, parts - 1)):
+            args[-1][[0, 32]] = ticket
+            launch(name, 1, *args, **options)
 
-    monkeypatch.setattr(gpu, "launch", two_blocks)
-    rng, v, u = np.random.default_rng(0), huge(d, np.float32).reshape(1, d), huge(d, np.float32).reshape(1, d)
-    v[0, start:], u[0, start:] = rng.standard_normal((2, 1029))
+    monkeypatch.setattr(gpu, "launch", launch_ends)
+
+
+HUGE_ROW = 2**32 - 8192 + 1029
+
+
+@pytest.mark.parametrize("k", [20, 300], ids=["slots", "spans"])
+def test_top_k_beyond_2_to_the_31(ends_of_rows, k):
+    """As if only the first and the last part had large entries."""
+    d, start = HUGE_ROW, HUGE_ROW - 1029
+    v, u = huge(2 * d, np.float32).reshape(2, 1, d)
+    v[0, start:], u[0, start:] = np.random.default_rng(0).standard_normal((2, 1029))
     v[0, 5], u[0, 5] = 9, 1
-    minus, seen = u if case == "difference" else None, np.append(5, np.arange(start, d))
-    expected = v[:, seen] if minus is None else v[:, seen] - u[:, seen]
-    at, search = largest(expected, k), np.zeros((1, selection.SEARCH), np.int64)
-    if case == "reread":
-        search[0, [0, LAST]] = np.float32(1e9).view(np.int32)
-    code, values = places_of(d, k), np.zeros((1, k), np.float32)
+    seen = np.append(5, np.arange(start, d))
+    expected = v[:, seen] - u[:, seen]
+    at, code, values = largest(expected, k), places_of(d, k), np.zeros((1, k), np.float32)
     payload = np.zeros((1, code.nbytes), np.uint8)
-    assert launchers.top_k(v, minus, payload, 0, k, code.low, values, search) is None
+    assert launchers.top_k(v, u, payload, 0, k, code.low, values) is None
     assert same_bits(values, np.take_along_axis(expected, at, axis=1)) and same_bits(payload, code.pack(seen[at]))
-    assert states == [REREAD if case == "reread" else SEARCHING]
-
-    places, bitmap = np.zeros((1, k), np.int64), huge(-(-d // 8), np.uint8).reshape(1, -1)
-    assert launchers.unpack_places(payload, d, code.low, places)
-    np.testing.assert_array_equal(places, seen[at])
-    launchers.pack_places(places, d, -1, bitmap)
-    bits = np.zeros(1032, np.uint8)
-    bits[at[0, 1:] - 1] = 1
-    assert bitmap[0, 0] == 1 << 5 and not bitmap[0, 1:4096].any()
-    np.testing.assert_array_equal(bitmap[0, start // 8 :], np.packbits(bits, bitorder="little"))
-    places[:] = 0
-    assert launchers.unpack_places(bitmap, d, -1, places)
-    np.testing.assert_array_equal(places, seen[at])
 
 
-def test_rand_k_beyond_2_to_the_31(emulator, emulate, monkeypatch):
-    """The places drawn of a row that long, as a bitmap, are those of the CPU; the test above reads such bitmaps."""
+@pytest.mark.parametrize("kind", [TopK, RandK])
+def test_entries_are_received_beyond_2_to_the_32(emulator, emulate, monkeypatch, kind):
+    """Rand-k draws its indices there as the CPU does. Its encoder would have to read the whole rows."""
     emulate(emulator)
-    d, k, bitmaps = 3 * 2**30 + 1029, 300, []
-    monkeypatch.setattr(
-        emulator, "zeros", lambda shape, dtype: huge(math.prod(np.atleast_1d(shape)), dtype).reshape(shape)
-    )
-    monkeypatch.setattr("decentral.kernels.gpu.places._unpack_places", lambda bits, *rest: bitmaps.append(bits[0]))
-    key = Key(7, Purpose.TEST, 11, np.array([13]))
-    launchers.sample_places(*key.constants, key.ids, d, np.zeros((1, k), np.int64))
-    (used,) = np.nonzero(bitmaps[0])
-    row, bit = np.nonzero(np.unpackbits(bitmaps[0][used, None], axis=1, bitorder="little"))
-    np.testing.assert_array_equal(8 * used[row] + bit, np.sort(sample_batches(key, np.array([d]), k)[0]))
+    monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", 4)
+    d, k, seeds = 3 * 2**30 + 1029, 300, np.array([[7], [2**32 - 1]], np.uint32)
+    code, values = places_of(d, k), np.random.default_rng(0).standard_normal((2, k), np.float32)
+    at = np.sort(sample_batches(Key(0, Purpose.AGENT_MESSAGE, 0, seeds[:, 0].astype(np.int64)), np.full(2, d), k))
+    parts = (values, code.pack(at)) if kind is TopK else (seeds, values)
+    payload = np.concatenate([part.view(np.uint8) for part in parts], axis=1)
+    out, bad = huge(2 * d, np.float32).reshape(2, d), np.zeros(2, np.int32)
+    getattr(launchers, kind.gpu_decoder)(payload, None, out, k, code.low, 0.0, bad)
+    assert same_bits(np.take_along_axis(out, at, axis=1), values) and not bad.any()
 
 
 def test_the_order_of_threads_does_not_matter(emulator, emulate, dtype):
     """What threads leave for each other in shared memory is read after a barrier only."""
-    v = np.stack([long_rows(dtype)[name][0] for name in ("normal", "seen", "ties")]).astype(dtype)
+    v = np.stack([long_rows(dtype)[name] for name in ("normal", "clustered", "ties")]).astype(dtype)
     q, key = Quantize(8, "2", 12800), Key(1, 2, 3, np.arange(len(v)))
     found = []
     for backward in (False, True):
@@ -930,8 +784,8 @@ def test_the_order_of_threads_does_not_matter(emulator, emulate, dtype):
         launchers.sign_encode(v, None, signs, True)
         launchers.top_k(v, None, sparse, 0, 9000, code.low, values)
         launchers.unpack_places(sparse, LONG, code.low, places)
-        drawn, fixed = np.zeros((len(v), 9000), np.int64), np.zeros((len(v), 3 * LONG // 8), np.uint8)
-        launchers.sample_places(*key.constants, key.ids, LONG, drawn)
+        drawn, fixed = np.zeros((len(v), 4 + 900 * v.itemsize), np.uint8), np.zeros((len(v), 3 * LONG // 8), np.uint8)
+        launchers.rand_k_encode(*key.constants, key.ids, v, None, drawn, 900, 4, False, np.zeros(len(v), np.int32))
         launchers.absolute_encode(*key.constants, key.ids, v, fixed, 6, 3, 0.3, True)
         found.append([a.tobytes() for a in (payload, signs, sparse, values, places, drawn, fixed)])
     assert found[0] == found[1]
@@ -985,7 +839,6 @@ def test_a_call_of_the_compiled_functions_is_a_call_of_these(emulator, emulate):
         (sparse, "sign_decode", signs, out),
         (sparse, "top_k", v, None, chosen, 4 * k, k, code.low, None),
         (sparse, "top_k", v, u, chosen, 4 * k, k, code.low, np.zeros((5, k), np.float32)),
-        (sparse, "pack_places", at, d, code.low, np.zeros_like(places)),
         (sparse, "unpack_places", places, d, code.low, np.zeros_like(at)),
         (sparse, "scatter", at, v[:, :k].copy(), out, None),
         (sparse, "scatter", at, v[:, :k].copy(), u, 0.3),
@@ -1020,7 +873,7 @@ def test_a_wrong_call_is_refused(emulator, emulate, wrong):
         "top": lambda: launchers.quantize_decode(payload, v, 16, 4, 100, 1.0),
         "out": lambda: launchers.sign_decode(payload, v),
         "codes": lambda: launchers.absolute_decode(payload, v, 14, 4, 1.0),
-        "k": lambda: launchers.sample_places(*key, 2, np.zeros((5, 3), np.int64)),
+        "k": lambda: launchers.rand_k_encode(*key, v, None, payload, 101, -1, False, np.zeros(5, np.int32)),
         "weights": lambda: launchers.disagreement(v, np.arange(6), np.arange(5), np.ones(4, np.float32), u),
     }
     with pytest.raises(ValueError):

@@ -41,8 +41,6 @@ def test_c_agrees_with_numpy(name):
 
 
 def as_c_takes_them(operation, call):
-    if operation.name == "top_k":  # It has no search either.
-        return call[:-2]
     if operation.name == "blend" and isinstance(call[4], np.ndarray):  # The factors of the rows come last.
         return *call[:4], 0.0, *call[5:], call[4][:, 0]
     return call[:-1] if operation.flags else call

@@ -16,7 +16,7 @@ from decentral.cli import gpu_check
 from decentral.compressors import build as compressor
 from decentral.errors import ConfigError, NonFiniteError, TransportError
 from decentral.kernels import gpu
-from decentral.kernels.gpu import largest
+from decentral.kernels.gpu.places import PART
 from decentral.neighborhood.ranks import Ranks
 from decentral.random import Key, Purpose
 from decentral.self_check import gpu_kernels
@@ -151,7 +151,7 @@ def test_the_primal_dual_fallback_has_the_bits_of_the_kernels(cupy, name, real):
     [
         *((QUANTIZE | {"block": block}, d) for block in (0, 96, 1024, 2048) for d in (1000, 2100)),
         ({"name": "low-bit", "bits": 2}, 40),
-        ({"name": "top-k", "k": 9}, largest.SAMPLES + 1),
+        ({"name": "top-k", "k": 9}, PART + 1),
     ],
 )
 def test_a_sample_launches_the_kernels_of_the_call(cupy, c, d):
