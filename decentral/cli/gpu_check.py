@@ -1,7 +1,8 @@
 """`decentral check --gpu`: the CUDA kernels against the CPU, and their times, in a report without host names, user names or paths."""
 
 import platform
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
@@ -24,7 +25,11 @@ from decentral.state import Array
 WIDTHS = (2, 4, 8)
 """The bits of the quantizer's codes that are checked. Each width is compiled separately, and a run checks its own."""
 SIZE, SECONDS = 10_000_000, 0.2
-"""The entries of a timed row, and the duration of each measurement."""
+"""The entries of a timed array, and the duration of each measurement."""
+SHORT_ROW = 1024
+"""The array is timed as one row, and as rows of this length, such as the models of many agents."""
+SIDE, FEATURES, SAMPLES, LOCAL_STEPS = 32, 100, 16, 10
+"""The timed round has SIDE² agents on a torus, each with this many samples. More would lengthen only the set-up."""
 GRAPHS = {"neighbors": "path:3", "mean": "complete:3"}
 """The graph on which the rounds of each exchange are compared."""
 ROUNDS_TOLERANCE = 1e-3
@@ -51,14 +56,14 @@ def check_gpu() -> bool:
 
 
 def _report(device: Device) -> bool:
-    torch_version, torch_top_k = bench.torch_top_k(device, SIZE)
+    torch_version, without_torch = bench.torch_status()
     _print_versions(device, torch_version)
     failures = _compare()
     if error := gpu_kernels.unusable():
         say(f"\nThe GPU is unusable after this failure ({error}), so the remaining checks and the timings are skipped.")
     else:
         failures += sum(_compare_rounds(device, exchange) for exchange in GRAPHS)
-        failures += _print_times(device, torch_top_k)
+        failures += _print_times(device, without_torch)
     say(f"\nresult        {f'FAILED: {failures} of the checks above' if failures else 'passed'}")
     return not failures
 
@@ -162,35 +167,66 @@ def _models_after_rounds(device: str, exchange: str) -> Array:
     return setup.hood.take(state.x)
 
 
-def _print_times(device: Device, torch_top_k: bench.Body | str) -> int:
-    """Print the time of each kernel, and return the number of failures, which is 0 or 1."""
-    say(
-        f"\nBest time for vectors of {SIZE:,} float32 values; x copy is the ratio to the time of a copy\n{'':<32}{'ms':>12}{'x copy':>12}"
-    )
-    times: dict[str, float] = {}
-
-    def measure(name: str, body: bench.Body) -> None:
-        times[name] = bench.milliseconds(device, body, SECONDS)
-        say(f"{name:<32}{times[name]:>12.3f}{times[name] / times[bench.COPY]:>12.1f}")
-
+def _print_times(device: Device, without_torch: str) -> int:
+    """Print the times of the kernels and of a round, and return the number of failures, which is 0 or 1."""
     try:
-        for name, body in bench.bodies(device, SIZE, WIDTHS[len(WIDTHS) // 2]):
-            measure(name, body)
-        device.fetch()  # raises the errors that the kernels have flagged
+        _print_kernel_times(device, without_torch)
+        _print_round_times(device)
     except MemoryError:
         say("The GPU has too little free memory, so the remaining timings are skipped.")
         return 0
     except Exception as error:  # CuPy's classes
         say(f"  FAILED: {gpu_kernels.first_error(error)}")
         return 1
-    try:
-        if isinstance(torch_top_k, str):
-            say(f"{bench.TORCH_TOP_K:<32}not timed: {torch_top_k}")
-        else:
-            measure(bench.TORCH_TOP_K, torch_top_k)
-            say(f"torch.topk takes {times[bench.TORCH_TOP_K] / times[bench.TOP_K]:.2f} times as long as top-k.")
-    except RuntimeError as error:  # for example, a build without code for this GPU
-        say(f"{bench.TORCH_TOP_K:<32}not timed: {gpu_kernels.first_error(error)}")
+    finally:
+        kernels.device = device
     if fallback := device.functions.record["fallback"]:
         say(f"These functions were timed with plain CuPy operations instead of CUDA kernels: {', '.join(fallback)}")
     return 0
+
+
+def _print_kernel_times(device: Device, without_torch: str) -> None:
+    """Print a line for each operation, with the times for one long row beside those for many short ones."""
+    shapes, bits = [(1, SIZE), (SIZE // SHORT_ROW, SHORT_ROW)], WIDTHS[len(WIDTHS) // 2]
+    say("\nBest times for float32, with the host's share; x copy is the ratio to the time of a copy")
+    say(" " * 32 + "".join(f"{f'{rows:,} x {n:,}':>30}" for rows, n in shapes))
+    say(" " * 32 + f"{'ms':>10}{'x copy':>8}{'PyTorch, ms':>12}" * len(shapes))
+    lines: defaultdict[str, str] = defaultdict(str)
+    for rows, n in shapes:
+        own = _measure(device, bench.bodies(device, rows, n, bits))
+        device.fetch()  # raises the errors that the kernels have flagged
+        try:
+            peers = {} if without_torch else _measure(device, bench.torch_bodies(device, rows, n, bits).items())
+        except RuntimeError as error:  # for example, a build without code for this GPU
+            peers, without_torch = {}, gpu_kernels.first_error(error)
+        for name, time in own.items():
+            peer = f"{peers[name]:.3f}" if name in peers else ""
+            lines[name] += f"{time:>10.3f}{time / own[bench.COPY]:>8.1f}{peer:>12}"
+    for name, line in lines.items():
+        say(f"{name:<32}{line}".rstrip())
+    if without_torch:
+        say(f"PyTorch is not timed: {without_torch}.")
+    else:
+        say("PyTorch's operations are not compiled. They code no indices and pack no bits.")
+
+
+def _measure(device: Device, bodies: Iterable[tuple[str, bench.Body]]) -> dict[str, float]:
+    return {name: bench.milliseconds(device, body, SECONDS) for name, body in bodies}
+
+
+def _print_round_times(device: Device) -> None:
+    """Print the time of a convex round of many agents, on one core and on the GPU."""
+    estimator = {"name": "saga", "batch": 1}
+    method = {"name": "lt-admm-cc", "estimator": estimator, "compressor": "quantize:8", "local_steps": LOCAL_STEPS}
+    data = {"name": "synthetic", "features": FEATURES, "samples": SAMPLES}
+    table = {"graph": f"torus:{SIDE}x{SIDE}", "data": data, "algorithm": method, "rounds": 10**6}
+    table["transport"] = {"threads": 1}
+    say(
+        f"\nBest time for a round of LT-ADMM-CC in float64, without metrics: {SIDE**2:,} agents with {FEATURES} features,"
+    )
+    say(f"{LOCAL_STEPS} local steps of SAGA on one of {SAMPLES} samples, and 8 bits")
+    for label, name in ("one core", "cpu"), ("GPU", f"cuda:{device.number}"):
+        setup = prepare.setup(parse(table | {"device": name}), ranks=Ranks(), formulas=True, optimum=False)
+        states = rounds(setup)
+        next(states)  # the start
+        say(f"{label:<32}{bench.milliseconds(device, partial(next, states), SECONDS):>10.3f} ms")

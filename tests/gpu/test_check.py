@@ -9,7 +9,8 @@ from decentral.self_check.operations import OPERATIONS
 
 @pytest.fixture(autouse=True)
 def short_timings(monkeypatch):
-    monkeypatch.setattr(gpu_check, "SIZE", 100_000)
+    monkeypatch.setattr(gpu_check, "SIZE", 50_000)
+    monkeypatch.setattr(gpu_check, "SIDE", 3)
     monkeypatch.setattr(gpu_check, "SECONDS", 0.01)
 
 

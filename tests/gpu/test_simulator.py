@@ -105,3 +105,18 @@ def test_blocks_need_atomics(race_log):
     launch("a[t] += 1", grid=(2,))
     assert "race" in race_log.read_text()
     race_log.write_text("")
+
+
+def test_fences_order_blocks(race_log, monkeypatch):
+    body = "__threadfence(); __syncthreads(); a[t] += 1; __syncthreads(); __threadfence()"
+    launch(body, grid=(2,))
+    assert race_log.read_text() == ""
+    for racy, fences in (
+        (body.removesuffix("__threadfence()"), "1"),
+        (body.removeprefix("__threadfence();"), "1"),
+        (body, "0"),
+    ):
+        monkeypatch.setenv("SIMGPU_FENCES", fences)
+        launch(racy, grid=(2,))
+        assert "race" in race_log.read_text()
+        race_log.write_text("")

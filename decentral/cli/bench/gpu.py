@@ -1,4 +1,4 @@
-"""Times of the kernels on the current GPU, beside a copy on the device and `torch.topk`. `decentral check --gpu` prints them."""
+"""Times of the kernels on the current GPU, beside a copy on the device and PyTorch. `decentral check --gpu` prints them."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -14,7 +14,7 @@ from decentral.kernels.devices import Device
 from decentral.random import Key, Purpose
 
 Body = Callable[[], Any]
-COPY, TOP_K, TORCH_TOP_K = "copy on the device", "top-k, 1 %: encode", "torch.topk, 1 %"
+COPY = "copy on the device"
 
 
 def milliseconds(device: Device, body: Body, seconds: float) -> float:
@@ -28,13 +28,12 @@ def milliseconds(device: Device, body: Body, seconds: float) -> float:
     return 1e3 * best_of(seconds, {"body": finished})["body"]
 
 
-def bodies(device: Device, n: int, bits: int) -> Iterator[tuple[str, Body]]:
-    """The operations on rows of n float32, by name. The copy is the first."""
+def bodies(device: Device, rows: int, n: int, bits: int) -> Iterator[tuple[str, Body]]:
+    """The operations on rows of n float32, by name. The copy is the first. Some are timed only for a single row."""
     rng, real = np.random.default_rng(0), np.float32
-    x, y = (device.give(rng.standard_normal((1, n), real)) for _ in range(2))
-    known, out = device.namespace.zeros((3, n), real), device.empty((1, n), real)
-    key = Key(0, Purpose.TEST, 0, device.give(np.zeros(1, np.int64)))
-    sums = device.give(np.array([0, 2])), device.give(np.array([1, 2])), device.give(np.full(2, 0.3, real))
+    x, y = (device.give(rng.standard_normal((rows, n), real)) for _ in range(2))
+    out = device.empty((rows, n), real)
+    key = Key(0, Purpose.TEST, 0, device.give(np.arange(rows)))
     yield COPY, partial(np.copyto, out, x)
     yield "random words", partial(key.words, n)
     quantize = Quantize(bits=bits, block=BLOCK)
@@ -45,8 +44,12 @@ def bodies(device: Device, n: int, bits: int) -> Iterator[tuple[str, Body]]:
     ):  # fmt: skip
         yield f"{name}: encode", partial(compressor.encode, x, key)
         yield f"{name}: decode", partial(compressor.decode, compressor.encode(x, key), n, real)
-    received = np.concatenate([quantize.encode(x, key)] * 3)
     yield "quantize a difference", partial(quantize.encode_difference, x, y, key)
+    if rows > 1:
+        return
+    received = np.concatenate([quantize.encode(x, key)] * 3)
+    known = device.namespace.zeros((3, n), real)
+    sums = device.give(np.array([0, 2])), device.give(np.array([1, 2])), device.give(np.full(2, 0.3, real))
     yield "decode and advance 3 rows", partial(quantize.advance, received, known, 1.0)
     yield "decode, advance and sum 3 rows", partial(quantize.mix, ((0, received),), n, real, known, 0.5, sums)
     yield "total of 2 rows", partial(device.total, known[:2], sums[0], out)
@@ -60,8 +63,8 @@ def bodies(device: Device, n: int, bits: int) -> Iterator[tuple[str, Body]]:
     yield "primal-dual: pull", partial(device.inner_pull, known, gains, *sums, None, *written, 0.0, False, None, 0, n)
 
 
-def torch_top_k(device: Device, n: int) -> tuple[str, Body | str]:
-    """PyTorch's version, and a call of `torch.topk` on the magnitudes that waits for the device, or why there is none."""
+def torch_status() -> tuple[str, str]:
+    """PyTorch's version, and why it cannot be timed, or "" if it can."""
     try:
         import torch
     except (ImportError, OSError) as error:
@@ -69,15 +72,33 @@ def torch_top_k(device: Device, n: int) -> tuple[str, Body | str]:
         version = "not installed" if missing else f"not importable ({type(error).__name__})"
         return version, f"PyTorch is {version}"
     version = f"{torch.__version__}, " + (f"for CUDA {torch.version.cuda}" if torch.version.cuda else "without CUDA")
-    if not torch.cuda.is_available():
-        return version, "this PyTorch cannot use the GPU"
-    x = torch.from_numpy(np.random.default_rng(0).standard_normal(n, np.float32))
-    on_device: list[Any] = []
+    return version, "" if torch.cuda.is_available() else "this PyTorch cannot use the GPU"
 
-    def body() -> None:
-        if not on_device:
-            on_device.append(x.to(f"cuda:{device.number}"))
-        torch.topk(on_device[0].abs(), max(1, round(n / 100)), sorted=False)
-        torch.cuda.synchronize(device.number)
 
-    return version, body
+def torch_bodies(device: Device, rows: int, n: int, bits: int) -> dict[str, Body]:
+    """What a script would write for some of the `bodies`, by their names. It codes no indices and packs no bits.
+
+    They run on the default stream, which PyTorch shares with CuPy.
+    """
+    import torch
+
+    x = torch.randn(rows, n, device=f"cuda:{device.number}")
+    k, top = TopK(fraction=0.01).kept(n), 2 ** (bits - 1) - 1
+
+    def quantize() -> tuple[Any, Any]:
+        scale = x.abs().amax(1, keepdim=True) / top
+        return (x / scale + torch.rand_like(x)).floor().to(torch.int8), scale
+
+    def largest(v: Any) -> Any:
+        return torch.topk(v, k, sorted=False).indices
+
+    (codes, scale), places = quantize(), largest(x.abs())
+    values = x.gather(1, places)
+    return {
+        "random words": lambda: torch.empty_like(x, dtype=torch.int32).random_(),
+        f"quantize, {bits} bits: encode": quantize,
+        f"quantize, {bits} bits: decode": lambda: codes * scale,
+        "rand-k, 1 %: encode": lambda: x.gather(1, largest(torch.rand_like(x))),
+        "top-k, 1 %: encode": lambda: largest(x.abs()),
+        "top-k, 1 %: decode": lambda: torch.zeros_like(x).scatter_(1, places, values),
+    }

@@ -94,6 +94,7 @@ void run_grid(Launch &launch) {
     block.shared = {shared_memory.data(), shared_memory.size(), launch.kernel->device, shared_history};
     block.arguments = {launch.arguments.data(), launch.arguments.size()};
     block.looks_for_races = !launch.race_log.empty();
+    block.fences_order = setting("SIMGPU_FENCES", 1);
     block.published.resize(launch.grid.count());
     block.launched = ++now;
     const vector<Warp> warps = make_warps(block, local_memory.data());

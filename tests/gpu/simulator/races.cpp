@@ -10,6 +10,7 @@ bool same_warp(u32 thread, u32 other) { return thread / WARP_SIZE == other / WAR
 
 // Whether the earlier block has passed a barrier and a fence since its access, and this one has passed a fence.
 bool is_published(const Block &block, const Access &access, Stamp earlier) {
+    if (!block.fences_order) return false;
     return earlier.time < block.published[earlier.thread / MAX_THREADS] && block.published[access.thread / MAX_THREADS];
 }
 

@@ -10,6 +10,7 @@ struct Block {
     Launch &launch;
     Region shared, arguments;
     bool looks_for_races; // until the first one of the launch
+    bool fences_order;
     Time launched, last_barrier;
     vector<Time> published; // for each block of the grid: the last barrier before its last fence, or 0
 };

@@ -215,7 +215,14 @@ def test_ranks_that_decide_differently_agree(cupy, tmp_path):
 
 @pytest.fixture
 def report(monkeypatch, capsys):
-    for name, value in {"WIDTHS": (4,), "SIZE": 300, "SECONDS": 0.0}.items():
+    for name, value in {
+        "WIDTHS": (4,),
+        "SIZE": 300,
+        "SHORT_ROW": 100,
+        "SIDE": 3,
+        "LOCAL_STEPS": 1,
+        "SECONDS": 0.0,
+    }.items():
         monkeypatch.setattr(gpu_check, name, value)
     monkeypatch.setitem(sys.modules, "torch", None)
     return lambda: (gpu_check.check_gpu(), capsys.readouterr().out)
@@ -236,7 +243,11 @@ def test_the_report_covers_every_kernel(cupy, report):
         "PyTorch is not installed",
     ):
         assert words in text
-    assert re.search(r"copy on the device +[\d.]+ +1.0\n", text) and "primal-dual: pull" in text
+    assert re.search(r"1 x 300 +3 x 100\n", text) and re.search(r"copy on the device( +[\d.]+ +1.0){2}\n", text)
+    assert re.search(r"top-k, 1 %: encode( +[\d.]+){4}\n", text) and re.search(
+        r"primal-dual: pull( +[\d.]+){2}\n", text
+    )
+    assert re.search(r"9 agents.*\n.*\none core +[\d.]+ ms\nGPU +[\d.]+ ms\n", text)
 
 
 @pytest.mark.core
@@ -245,6 +256,7 @@ def test_the_report_names_a_failure_and_nobody(cupy, report, monkeypatch, fault,
     cupy({"total<float>": fault})
     monkeypatch.setattr(gpu_check, "OPERATIONS", {name: OPERATIONS[name] for name in ("total", "gain")})
     monkeypatch.setattr(gpu_check.bench, "bodies", lambda *_: [])
+    monkeypatch.setattr(gpu_check, "_print_round_times", lambda device: None)
     passed, text = report()
     assert not passed and "FAILED, CUDA: total<float>" in text and words in text
     assert not {"account", getpass.getuser(), os.uname().nodename} & set(re.findall(r"[\w.-]+", text))
@@ -256,14 +268,29 @@ def test_the_report_times_torch_where_it_can_use_the_gpu(cupy, report, monkeypat
     torch = MagicMock(__version__="2.6.0", version=SimpleNamespace(cuda="12.4"))
     monkeypatch.setitem(sys.modules, "torch", torch)
     monkeypatch.setattr(gpu_check, "OPERATIONS", {})
-    monkeypatch.setattr(
-        gpu_check.bench, "bodies", lambda *_: [(gpu_check.bench.COPY, int), (gpu_check.bench.TOP_K, int)]
-    )
+    monkeypatch.setattr(gpu_check, "GRAPHS", {})
+    monkeypatch.setattr(gpu_check, "_print_round_times", lambda device: None)
     passed, text = report()
-    assert passed and "2.6.0, for CUDA 12.4" in text and "times as long as top-k" in text
-    assert torch.topk.call_count == torch.cuda.synchronize.call_count > 1
+    assert passed and "2.6.0, for CUDA 12.4" in text
+    with_peers = re.findall(r"^(.*?)(?: +[\d.]+){6}$", text, re.MULTILINE)
+    assert with_peers == list(gpu_check.bench.torch_bodies(MagicMock(), 1, 300, 4))
+    torch.topk.side_effect = RuntimeError("no kernel image")
+    passed, text = report()
+    assert passed and "not timed: RuntimeError: no kernel image" in text
     torch.cuda.is_available.return_value = False
     assert "not timed: this PyTorch cannot use the GPU" in report()[1]
+
+
+def test_the_peers_of_the_report_compute_what_their_names_say(monkeypatch):
+    torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+    x = torch.randn(3, 300, generator=torch.Generator().manual_seed(0))
+    monkeypatch.setattr(torch, "randn", lambda *shape, device: x)
+    found = {name: body() for name, body in gpu_check.bench.torch_bodies(MagicMock(), 3, 300, 4).items()}
+    top_k = compressor({"name": "top-k", "k": 3})
+    expected = top_k.decode(top_k.encode(x.numpy(), Key(0, Purpose.TEST, 0, np.arange(3))), 300, np.float32)
+    np.testing.assert_array_equal(found["top-k, 1 %: decode"], expected)
+    assert found["rand-k, 1 %: encode"].shape == (3, 3) and torch.isin(found["rand-k, 1 %: encode"], x).all()
+    assert (found["quantize, 4 bits: decode"] - x).abs().max() <= x.abs().max() / 7
 
 
 def test_the_command_says_what_is_missing():
