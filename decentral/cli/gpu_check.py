@@ -216,15 +216,15 @@ def _measure(device: Device, bodies: Iterable[tuple[str, bench.Body]]) -> dict[s
 
 def _print_round_times(device: Device) -> None:
     """Print the time of a convex round of many agents, on one core and on the GPU."""
-    estimator = {"name": "saga", "batch": 1}
-    method = {"name": "lt-admm-cc", "estimator": estimator, "compressor": "quantize:8", "local_steps": LOCAL_STEPS}
+    estimator, compressor = {"name": "saga", "batch": 1}, f"quantize:{WIDTHS[-1]}"
+    method = {"name": "lt-admm-cc", "estimator": estimator, "compressor": compressor, "local_steps": LOCAL_STEPS}
     data = {"name": "synthetic", "features": FEATURES, "samples": SAMPLES}
     table = {"graph": f"torus:{SIDE}x{SIDE}", "data": data, "algorithm": method, "rounds": 10**6}
     table["transport"] = {"threads": 1}
     say(
         f"\nBest time for a round of LT-ADMM-CC in float64, without metrics: {SIDE**2:,} agents with {FEATURES} features,"
     )
-    say(f"{LOCAL_STEPS} local steps of SAGA on one of {SAMPLES} samples, and 8 bits")
+    say(f"{LOCAL_STEPS} local steps of SAGA on one of {SAMPLES} samples, and {WIDTHS[-1]} bits")
     for label, name in ("one core", "cpu"), ("GPU", f"cuda:{device.number}"):
         setup = prepare.setup(parse(table | {"device": name}), ranks=Ranks(), formulas=True, optimum=False)
         states = rounds(setup)

@@ -22,7 +22,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from decentral import kernels
-from decentral.compressors.base import Compressor, bits_for, expect, refuse_non_finite, whole
+from decentral.compressors.base import Compressor, bits_for, contiguous, expect, refuse_non_finite, whole
 from decentral.compressors.low_bit import LowBit
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.sparse import scatter, write_largest
@@ -91,7 +91,6 @@ class BlockTopK(Compressor):
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
         expect(payload, self.nbytes(d, dtype))
         rows, kept = len(payload), self.kept(d)
-        _, empty = kernels.of(payload)
         plane = SIGN.nbytes(kept, dtype)
         values = SIGN.decode(payload[:, :plane], kept, dtype)
         for bit in range(1, self.bits):
@@ -103,7 +102,11 @@ class BlockTopK(Compressor):
             stream = streams[:, :n_bytes].reshape(rows * count, places.nbytes)
             block_values = values[:, :n_values].copy().reshape(rows * count, places.k)
             streams, values = streams[:, n_bytes:], values[:, n_values:]
-            blocks = scatter(places.unpack(stream), block_values, empty((rows * count, places.d), dtype))
+            if device := kernels.device_of(payload):
+                blocks = device.namespace.zeros((rows * count, places.d), dtype)
+                device.sparse_decode(contiguous(stream), 0, places.k, places.low, block_values, None, blocks, 0.0)
+            else:
+                blocks = scatter(places.unpack(stream), block_values, np.empty((rows * count, places.d), dtype))
             decoded.append(blocks.reshape(rows, count * places.d))
         return np.concatenate(decoded, axis=1)
 

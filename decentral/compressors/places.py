@@ -57,10 +57,9 @@ class Places:
 
     def pack(self, places: Array) -> Array:
         """Encode increasing indices (rows, k) as uint8 of shape (rows, nbytes)."""
-        backend, empty = self.kernels_of(places)
-        if backend is not None and backend is kernels.sparse:  # A GPU codes indices in the kernels that select them.
-            out: Array = empty((len(places), self.nbytes), np.uint8)
-            backend.pack_places(contiguous(places), self.d, self.low, out)
+        if self._has_c(places):
+            out: Array = np.empty((len(places), self.nbytes), np.uint8)
+            kernels.sparse.pack_places(contiguous(places), self.d, self.low, out)
             return out
         return self.plain_pack(places)
 
@@ -75,10 +74,9 @@ class Places:
 
     def unpack(self, stream: Array) -> Array:
         """Invert `pack`. Raise TransportError unless each row decodes to k increasing indices below d."""
-        backend, empty = self.kernels_of(stream)
-        if backend is not None:
-            places: Array = empty((len(stream), self.k), np.int64)
-            if not backend.unpack_places(contiguous(stream), self.d, self.low, places):
+        if self._has_c(stream):
+            places: Array = np.empty((len(stream), self.k), np.int64)
+            if not kernels.sparse.unpack_places(contiguous(stream), self.d, self.low, places):
                 raise damaged(NO_PLACES)
             return places
         return self.plain_unpack(stream)
@@ -98,10 +96,9 @@ class Places:
             raise damaged(NO_PLACES)
         return places
 
-    def kernels_of(self, v: Array) -> Any:
-        """Return `kernels.sparse_of(v)`, but without kernels if d does not fit in 32 bits."""
-        backend, empty = kernels.sparse_of(v)
-        return (backend if self.d < 2**32 else None), empty
+    def _has_c(self, a: Array) -> bool:
+        """A GPU has no such kernels, because it codes indices where it selects or applies them."""
+        return kernels.sparse is not None and isinstance(a, np.ndarray) and self.d < 2**32
 
     def _elias_fano_bits(self, low: int) -> int:
         return self.k * low + self.k + ((self.d - 1) >> low) - 1

@@ -4,7 +4,6 @@ Values are sent in the dtype of the state, unless they are quantized. Indices ("
 coded by `places`. Rand-k instead sends a 4-byte seed from which the receiver draws them again, if that is shorter.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
@@ -43,8 +42,6 @@ class Sparse(Compressor):
 
     k: int | None = None
     fraction: float | None = None
-    gpu_decoder: ClassVar[str] = ""
-    """The name of a GPU's operation that replaces `_read` and `scatter`, if there is one."""
 
     def __post_init__(self) -> None:
         if (self.k is None) == (self.fraction is None):
@@ -75,13 +72,13 @@ class Sparse(Compressor):
         return places_of(d, self.kept(d))
 
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
-        if kernel := self._decoder(payload, d, dtype):
-            out: Array = kernels.namespace(payload).zeros((len(payload), d), dtype)
-            code = self.places(d)
-            kernel(contiguous(payload), None, out, code.k, code.low, 0.0)
-            return out
-        _, empty = kernels.of(payload)
-        return scatter(*self._read(payload, d, dtype), empty((len(payload), d), dtype))
+        device = kernels.device_of(payload)
+        if device is None:
+            return scatter(*self._read(payload, d, dtype), np.empty((len(payload), d), dtype))
+        expect(payload, self.nbytes(d, dtype))
+        out: Array = device.namespace.zeros((len(payload), d), dtype)
+        self._apply_on(device, contiguous(payload), d, dtype, None, out, 0.0)
+        return out
 
     def advance(self, payload: Array, u: Array, step: float) -> Array:
         """Run `Compressor.advance` on the transmitted entries only, since q is zero elsewhere."""
@@ -89,9 +86,9 @@ class Sparse(Compressor):
             return super().advance(payload, u, step)
         d = u.shape[1]
         estimate = u if step == 1 else u.copy()
-        if kernel := self._decoder(payload, d, u.dtype):
-            code = self.places(d)
-            kernel(contiguous(payload), u, None if step == 1 else estimate, code.k, code.low, step)
+        if device := kernels.device_of(payload):
+            expect(payload, self.nbytes(d, u.dtype))
+            self._apply_on(device, contiguous(payload), d, u.dtype, u, None if step == 1 else estimate, step)
             return estimate
         places, q = self._read(payload, d, u.dtype)
         if step != 1:
@@ -99,14 +96,9 @@ class Sparse(Compressor):
         scatter(places, q, u, step)
         return estimate
 
-    def _decoder(self, payload: Array, d: int, dtype: Any) -> Callable[..., Any] | None:
-        """Return the GPU's operation that reads this payload and applies its entries, if there is one."""
-        device = kernels.device_of(payload)
-        if device is None or not self.gpu_decoder or d >= 2**32:
-            return None
-        expect(payload, self.nbytes(d, dtype))
-        operation: Callable[..., Any] = getattr(device, self.gpu_decoder)
-        return operation
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        """Read a payload and apply its entries on a GPU. `targets` are the arguments u, out and step of `sparse_decode`."""
+        raise NotImplementedError
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         """Decode a payload into increasing indices and their values, both of shape (rows, k)."""
@@ -117,13 +109,12 @@ class Sparse(Compressor):
 
 
 def scatter(places: Array, values: Array, out: Array, step: float | None = None) -> Array:
-    """Write `values` (rows, k) to the indices `places` (rows, k) of `out` (rows, d), and return `out`.
+    """Write `values` (rows, k) to the indices `places` (rows, k) of `out` (rows, d) on the CPU, and return `out`.
 
     If `step` is None, all other entries are set to zero. Otherwise `step * values` is added to the existing entries.
     """
-    backend, _ = kernels.sparse_of(out)
-    if backend is not None:
-        backend.scatter(places, values, out, step)
+    if kernels.sparse is not None:
+        kernels.sparse.scatter(places, values, out, step)
         return out
     return plain_scatter(places, values, out, step)
 
@@ -163,7 +154,6 @@ class RandK(Sparse):
 
     contracted: bool = False
     name: ClassVar[str] = "rand-k"
-    gpu_decoder: ClassVar[str] = "rand_k_decode"
 
     @property
     def unbiased(self) -> bool:
@@ -204,6 +194,13 @@ class RandK(Sparse):
         head = payload[:, :cut].copy()
         places = self._draw(head.view("<u4"), d) if self._sends_seed(d) else self.places(d).unpack(head)
         return places, as_values(payload[:, cut:], dtype)
+
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        code = self.places(d)
+        if self._sends_seed(d):
+            device.rand_k_decode(payload, code.k, *targets)
+        else:
+            device.sparse_decode(payload, 0, code.k, code.low, None, *targets)
 
     def _draw(self, seed: Array, d: int) -> Array:
         """Return the increasing indices (rows, k) that the uint32 seeds (rows, 1) determine."""
@@ -263,8 +260,8 @@ def write_largest(v: Array, minus: Array | None, places: Places, payload: Array,
         NonFiniteError: If a row holds NaN or infinity. The error lists these rows.
     """
     start = payload.shape[1] - places.nbytes
-    backend, _ = places.kernels_of(v)
-    if backend is not None:
+    backend, _ = kernels.sparse_of(v)
+    if backend is not None and places.d < 2**32:
         u = None if minus is None else contiguous(minus)
         bad = backend.top_k(contiguous(v), u, payload, start, places.k, places.low, values)
         if bad is not None:
@@ -311,7 +308,6 @@ class TopK(Largest):
     """
 
     name: ClassVar[str] = "top-k"
-    gpu_decoder: ClassVar[str] = "top_k_decode"
 
     def _encode(self, v: Array, minus: Array | None, key: Key) -> Array:
         d = v.shape[1]
@@ -324,6 +320,10 @@ class TopK(Largest):
         expect(payload, self.nbytes(d, dtype))
         cut = self.kept(d) * np.dtype(dtype).itemsize
         return self.places(d).unpack(payload[:, cut:]), as_values(payload[:, :cut], dtype)
+
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        code = self.places(d)
+        device.sparse_decode(payload, payload.shape[1] - code.nbytes, code.k, code.low, None, *targets)
 
     def nbytes(self, d: int, dtype: Any) -> int:
         return self.kept(d) * np.dtype(dtype).itemsize + self.places(d).nbytes
@@ -363,6 +363,12 @@ class TopKQuantize(Largest):
         k = self.kept(d)
         cut = self.quantize.nbytes(k, dtype)
         return self.places(d).unpack(payload[:, cut:]), self.quantize.decode(payload[:, :cut], k, dtype)
+
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        code = self.places(d)
+        cut = payload.shape[1] - code.nbytes
+        values = self.quantize.decode(payload[:, :cut], code.k, dtype)
+        device.sparse_decode(payload, cut, code.k, code.low, values, *targets)
 
     def nbytes(self, d: int, dtype: Any) -> int:
         return self.quantize.nbytes(self.kept(d), dtype) + self.places(d).nbytes

@@ -29,7 +29,7 @@ def source() -> str:
 
 
 def symbol(name: str) -> str:
-    """Return the C name of a kernel in a `program`, such as `decentral_scatter_float_true` for `scatter<float, true>`."""
+    """Return the C name of a kernel in a `program`, such as `decentral_eden_decode_float_2` for `eden_decode<float, 2>`."""
     return "_".join(["decentral", *re.findall(r"\w+", name)])
 
 

@@ -113,14 +113,6 @@ KERNEL count_places(const u8 *payload, u32 *counts, i64 row_bytes, i64 offset, i
     if (threadIdx.x == 0) counts[blockIdx.x] = ones;
 }
 
-/* places (rows, k) */
-KERNEL unpack_places(const u8 *payload, const u32 *counts, i64 row_bytes, i64 offset, i64 k, i64 highs, int low, u32 parts, i64 d,
-                     i64 *places, int *bad) {
-    const Reader reader(Code(k, highs, low), payload + offset, row_bytes, parts);
-    const i64 row = blockIdx.x / parts;
-    if (!reader.read(counts, d, [&](i64 i, i64 place) { places[row * k + i] = place; })) bad[row] = 1;
-}
-
 /* Applies the received entry q, which begins at `value`. Without u, out = q. With u, out = u + q unless out is null, and
  * u ← u + step · q. Returns whether q is finite. */
 template <typename Real> INLINE bool receive(const u8 *value, Real *u, Real *out, Real step, i64 at) {
@@ -130,24 +122,15 @@ template <typename Real> INLINE bool receive(const u8 *value, Real *u, Real *out
     return finite(magnitude(q));
 }
 
-/* Applies payloads that have k values at `values_offset`, and their places, to u and out (rows, d). */
+/* Applies messages to u and out (rows, d). The k values of a row begin `values_offset` bytes into its row of `values`. */
 template <typename Real>
 KERNEL sparse_decode(const u8 *payload, const u32 *counts, i64 row_bytes, i64 offset, i64 k, i64 highs, int low, u32 parts, i64 d,
-                     i64 values_offset, Real *u, Real *out, Real step, int *bad) {
+                     const u8 *values, i64 values_bytes, i64 values_offset, Real *u, Real *out, Real step, int *bad) {
     const Reader reader(Code(k, highs, low), payload + offset, row_bytes, parts);
     const i64 row = blockIdx.x / parts;
-    const u8 *values = payload + row * row_bytes + values_offset;
+    values += row * values_bytes + values_offset;
     const auto take = [&](i64 i, i64 place) {
         if (!receive(values + i * sizeof(Real), u, out, step, row * d + place)) bad[row] = 1;
     };
     if (!reader.read(counts, d, take)) bad[row] = 1;
-}
-
-/* out (rows, d): values (rows, k) at their places, or added with the factor `step`; places beyond the row are left out. */
-template <typename Real, bool ADD>
-KERNEL scatter(const i64 *places, const Real *values, Real *out, i64 rows, i64 k, i64 d, Real step) {
-    const i64 t = (i64)blockIdx.x * THREADS + threadIdx.x, row = t / k;
-    if (row >= rows || places[t] < 0 || places[t] >= d) return;
-    Real *to = out + row * d + places[t];
-    *to = ADD ? add(*to, mul(step, values[t])) : values[t];
 }

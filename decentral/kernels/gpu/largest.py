@@ -1,4 +1,4 @@
-"""The selection of the k largest magnitudes, and the decoding of its payload."""
+"""The selection of the k largest magnitudes."""
 
 from functools import lru_cache
 from typing import Any
@@ -8,7 +8,7 @@ import numpy as np
 from decentral.kernels import gpu
 from decentral.kernels.gpu import LANES, REALS, TILE, WARPS, Array
 from decentral.kernels.gpu.arguments import ceil_div, check_array, error_flags, flagged_rows, require, rows_of
-from decentral.kernels.gpu.places import PART, TICKET_WORDS, high_bits, parts_of, place_bytes, sparse_decode, threads_of
+from decentral.kernels.gpu.places import PART, TICKET_WORDS, high_bits, parts_of, place_bytes, threads_of
 
 DIGIT, BINS = 11, 2048
 
@@ -64,11 +64,3 @@ def _long_layout(rows: int, parts: int, d: int, k: int, itemsize: int) -> tuple[
     row_words = 4 * ceil_div(pair * (warps * capacity + digits) + digits * BINS + 3 * warps + k, 4)
     sizes = np.uint32(rows), np.uint32(parts), np.uint32(capacity), np.int64(row_words)
     return (digits + 3) * rows * parts, TICKET_WORDS + rows * row_words, sizes
-
-
-def top_k_decode(payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float, bad: Array) -> None:
-    """Apply the k entries q of each row of a payload, and flag the invalid rows in `bad`. All other entries stay as they are.
-
-    Without `u`, set out = q. Otherwise set out = u + q unless `out` is None, and u ← u + step · q.
-    """
-    sparse_decode(payload, u, out, k, low, step, bad, values_first=True)

@@ -1,4 +1,4 @@
-"""The indices of a sparse message: their code, and the scattering of values to them."""
+"""The decoding of a sparse message, and how the sparse kernels share a row among thread blocks."""
 
 from functools import lru_cache
 from typing import Any
@@ -7,7 +7,7 @@ import numpy as np
 
 from decentral.kernels import gpu
 from decentral.kernels.gpu import LANES, REALS, THREADS, TILE, WARPS, Array
-from decentral.kernels.gpu.arguments import INTEGERS, ceil_div, check_array, error_flags, flagged_rows, require, rows_of
+from decentral.kernels.gpu.arguments import ceil_div, check_array, require, rows_of
 
 PART = WARPS * TILE
 """A row of up to this many entries has one thread block."""
@@ -36,55 +36,47 @@ def threads_of(d: int) -> int:
     return LANES if d <= TILE else THREADS
 
 
-def unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array | None = None) -> bool | None:
-    """Decode `stream` into `places` (rows, k). A row is valid if it holds k increasing indices below d."""
-    rows, k = places.shape
-    check_array("places", places, INTEGERS, rows, k)
-    check_array("stream", stream, "B", rows, place_bytes(d, k, low))
-    marks = error_flags(bad, rows)
-    _read("unpack_places", stream, 0, d, k, low, places, marks)
-    return flagged_rows(marks) is None if bad is None else None
-
-
 def sparse_decode(
-    payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float, bad: Array, values_first: bool
+    payload: Array,
+    start: int,
+    k: int,
+    low: int,
+    values: Array | None,
+    u: Array | None,
+    out: Array | None,
+    step: float,
+    bad: Array,
 ) -> None:
-    """Apply a payload of k values and their coded indices, as `top_k_decode` describes."""
+    """Apply the k entries q of each row of a message, and flag the invalid rows in `bad`. Other entries stay as they are.
+
+    Without `u`, set out = q. Otherwise set out = u + q unless `out` is None, and u ← u + step · q.
+
+    The indices begin at `payload[:, start]`, coded as `Places` with this `low`. The values are `values` (rows, k). If that
+    is None, they are the rest of the payload, before or after the indices.
+    """
     like: Array = out if u is None else u
     rows, d = rows_of(like, out)
     real, code_bytes = like.dtype, place_bytes(d, k, low)
-    check_array("payload", payload, "B", rows, k * real.itemsize + code_bytes)
+    values_bytes, values_start, row_bytes = k * real.itemsize, 0, start + code_bytes
+    if values is None:
+        require(start in (0, values_bytes), "start must be 0, or the number of bytes of k values")
+        row_bytes = values_bytes + code_bytes
+        values, values_bytes, values_start = payload, row_bytes, 0 if start else code_bytes
+    else:
+        check_array("values", values, real.char, rows, k)
+    check_array("payload", payload, "B", rows, row_bytes)
     check_array("bad", bad, "i", rows)
-    start, values_start = (k * real.itemsize, 0) if values_first else (0, code_bytes)
-    name = f"sparse_decode<{REALS[real.char]}>"
-    _read(name, payload, start, d, k, low, np.int64(values_start), u, out, real.type(step), bad)
-
-
-def _read(name: str, payload: Array, start: int, d: int, k: int, low: int, *outputs: Any) -> None:
-    """Launch a kernel that reads the indices in `payload[:, start:]`."""
-    rows, row_bytes = payload.shape
     parts, counts = parts_of(rows, d), None
     sizes = _sizes(row_bytes, start, d, k, low, parts)
     if parts > 1:
         counts = gpu.cupy().empty((rows, parts), np.uint32)
         gpu.launch("count_places", rows * parts, payload, counts, *sizes)
-    gpu.launch(name, rows * parts, payload, counts, *sizes, np.int64(d), *outputs, threads=threads_of(d))
+    rest = np.int64(d), values, np.int64(values_bytes), np.int64(values_start), u, out, real.type(step), bad
+    gpu.launch(
+        f"sparse_decode<{REALS[real.char]}>", rows * parts, payload, counts, *sizes, *rest, threads=threads_of(d)
+    )
 
 
 @lru_cache(256)
 def _sizes(row_bytes: int, start: int, d: int, k: int, low: int, parts: int) -> tuple[Any, ...]:
     return *map(np.int64, (row_bytes, start, k, high_bits(d, k, low))), np.int32(low), np.uint32(parts)
-
-
-def scatter(places: Array, values: Array, out: Array, step: float | None) -> None:
-    """See `compressors.sparse.scatter`."""
-    rows, d = out.shape
-    k = places.shape[1]
-    check_array("out", out, "fd", rows, d)
-    check_array("places", places, INTEGERS, rows, k)
-    check_array("values", values, out.dtype.char, rows, k)
-    if step is None:
-        out[...] = 0
-    sizes = (np.int64(n) for n in (rows, k, d))
-    name = f"scatter<{REALS[out.dtype.char]}, {str(step is not None).lower()}>"
-    gpu.launch(name, ceil_div(rows * k, THREADS), places, values, out, *sizes, out.dtype.type(step or 0))

@@ -8,7 +8,7 @@ import numpy as np
 from decentral.kernels import gpu
 from decentral.kernels.gpu import REALS, Array
 from decentral.kernels.gpu.arguments import INTEGERS, ceil_div, check_array, key_arguments, require, rows_of
-from decentral.kernels.gpu.places import TICKET_WORDS, high_bits, parts_of, place_bytes, sparse_decode, threads_of
+from decentral.kernels.gpu.places import TICKET_WORDS, high_bits, parts_of, place_bytes, threads_of
 
 SEED_BYTES = 4
 PHASES = 4
@@ -39,15 +39,10 @@ def rand_k_encode(
     _launch(f"rand_k_encode<{REALS[real.char]}>", PHASES + (code_bytes <= SEED_BYTES), d, k, arguments, payload, bad)
 
 
-def rand_k_decode(
-    payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float, bad: Array
-) -> None:
-    """Like `top_k_decode`, for the payload of `rand_k_encode`."""
+def rand_k_decode(payload: Array, k: int, u: Array | None, out: Array | None, step: float, bad: Array) -> None:
+    """Like `sparse_decode`, for a payload that has a seed in place of its indices."""
     like: Array = out if u is None else u
     rows, d = rows_of(like, out)
-    if place_bytes(d, k, low) <= SEED_BYTES:
-        sparse_decode(payload, u, out, k, low, step, bad, values_first=False)
-        return
     real = like.dtype
     check_array("payload", payload, "B", rows, SEED_BYTES + k * real.itemsize)
     _launch(f"rand_k_decode<{REALS[real.char]}>", PHASES, d, k, (u, out, real.type(step)), payload, bad)
@@ -68,7 +63,7 @@ def _launch(name: str, phases: int, d: int, k: int, arguments: tuple[Any, ...], 
 @lru_cache(256)
 def _layout(rows: int, parts: int, row_bytes: int, d: int, k: int) -> tuple[int, tuple[Any, ...]]:
     """Return the words of the work space, and the kernels' last arguments."""
-    require(d < 1 << 32, f"d = {d} is out of range")
+    require(1 <= k <= d < 1 << 32, f"k = {k} or d = {d} is out of range")
     shift = min(31, (d // k).bit_length())
     row_words = 2 * (2 * k + ceil_div(d, 1 << shift) + ceil_div(parts, 2))
     sizes = np.uint32(d), np.uint32(k), np.int32(shift), np.uint32(rows), np.uint32(parts)

@@ -1,14 +1,14 @@
-"""Signs, top-k, rand-k, and the indices of sparse messages."""
+"""Signs, top-k and rand-k."""
 
-from functools import partial
 from itertools import product
+from typing import Any
 
 import numpy as np
 from numpy.random import Generator
 
-from decentral.compressors.places import Places, places_of
+from decentral.compressors.places import places_of
 from decentral.compressors.sign import NormSign, ScaledSign
-from decentral.compressors.sparse import RandK, Sparse, TopK, plain_scatter, plain_write_largest
+from decentral.compressors.sparse import RandK, TopK, as_values, plain_scatter, plain_write_largest
 from decentral.errors import NonFiniteError
 from decentral.kernels.devices import Flags
 from decentral.kernels.gpu import TILE, Array, largest, places, quantizers, rand_k
@@ -53,17 +53,17 @@ def _sign_decode_calls(rng: Generator, real: str) -> Calls:
     yield NormSign().plain_encode(scaled_rows(rng, real), None), unwritten((ROWS, LONG), real), no_flags()
 
 
-def _sample_length(d: int) -> int:
-    """Return the length of a sample whose rows have a warp, a thread block or several of these, as those of length d do."""
-    return SHORT if d <= TILE else LONG if d <= PART else PART + LONG
+def _sparse_case(like: Array, k: int, low: int) -> Parameters:
+    """Return the type, d and k of a sample with the same kernel and the same kind of index code."""
+    d = like.shape[1]
+    length = SHORT if d <= TILE else LONG if d <= PART else PART + LONG
+    is_short_code = places.place_bytes(d, k, low) <= rand_k.SEED_BYTES
+    return like.dtype.char, length, 2 if is_short_code else length // 2 if low < 0 else length // 50
 
 
-def _code(bitmap: bool, d: int = LONG) -> Places:
-    return places_of(d, d // 2 if bitmap else d // 50)
-
-
-def _places(rng: Generator, code: Places) -> Array:
-    return np.sort([rng.choice(code.d, code.k, replace=False) for _ in range(ROWS)], axis=1)
+def _sparse_cases(widths: tuple[int, ...]) -> list[Parameters]:
+    sizes = (SHORT, 2), (LONG, LONG // 2), (PART + LONG, (PART + LONG) // 50)
+    return [(real, d, k) for real in REALS for d, k in sizes]
 
 
 @flagging
@@ -75,42 +75,39 @@ def _top_k(v: Array, minus: Array | None, payload: Array, start: int, k: int, lo
         raise NonFiniteError(rows)
 
 
-def _top_k_calls(rng: Generator, real: str, bitmap: bool, d: int) -> Calls:
-    code = _code(bitmap, d)
+def _top_k_calls(rng: Generator, real: str, d: int, k: int) -> Calls:
+    code = places_of(d, k)
     for minus, values in (None, None), (scaled_rows(rng, real, code.d), unwritten((ROWS, code.k), real)):
         start = code.k * np.dtype(real).itemsize if values is None else 0
         payload = unwritten((ROWS, start + code.nbytes), np.uint8)
         yield scaled_rows(rng, real, code.d), minus, payload, start, code.k, code.low, values, no_flags()
 
 
-@flagging
-def _decode(
-    kind: type[Sparse], payload: Array, u: Array | None, out: Array | None, k: int, low: int, step: float
-) -> None:
-    like: Array = out if u is None else u
-    at, q = kind(k)._read(payload, like.shape[1], like.dtype)
+def _apply(at: Array, q: Array, u: Array | None, out: Array | None, step: float) -> None:
     if out is not None:
         np.put_along_axis(out, at, q if u is None else np.take_along_axis(u, at, axis=1) + q, axis=1)
     if u is not None:
         plain_scatter(at, q, u, step)
 
 
-def _decode_calls(kind: type[Sparse], rng: Generator, real: str, code: Places) -> Calls:
-    payload = kind(code.k).encode(scaled_rows(rng, real, code.d), KEY)
-    for u in None, scaled_rows(rng, real, code.d):
-        yield payload, u, unwritten((ROWS, code.d), real), code.k, code.low, 0.3, no_flags()
+@flagging
+def _sparse_decode(payload: Array, start: int, k: int, low: int, values: Array | None, *targets: Any) -> None:
+    like = _target(*targets)
+    code = places_of(like.shape[1], k)
+    if values is None:
+        values = as_values(payload[:, :start] if start else payload[:, code.nbytes :], like.dtype)
+    _apply(code.plain_unpack(payload[:, start : start + code.nbytes]), values, *targets)
 
 
-def _top_k_decode_calls(rng: Generator, real: str, bitmap: bool, d: int) -> Calls:
-    return _decode_calls(TopK, rng, real, _code(bitmap, d))
+def _target(u: Array | None, out: Array | None, *rest: Any) -> Array:
+    return out if u is None else u
 
 
-def _top_k_parameters(like: Array, low: int) -> Parameters:
-    return like.dtype.char, low < 0, _sample_length(like.shape[1])
-
-
-def _rand_k_code(sends_seed: bool, d: int) -> Places:
-    return places_of(d, d // 4 if sends_seed else 2)
+def _sparse_decode_calls(rng: Generator, real: str, d: int, k: int) -> Calls:
+    payload, code = TopK(k).encode(scaled_rows(rng, real, d), KEY), places_of(d, k)
+    start = payload.shape[1] - code.nbytes
+    for values, u in (None, None), (scaled_rows(rng, real, k), scaled_rows(rng, real, d)):
+        yield payload, start, k, code.low, values, u, unwritten((ROWS, d), real), 0.3, no_flags()
 
 
 @flagging
@@ -131,44 +128,23 @@ def _rand_k_encode(
     payload[...] = RandK(k, contracted=contracted).plain_encode(v, key_of(seed, round, tag, ids))
 
 
-def _rand_k_encode_calls(rng: Generator, real: str, sends_seed: bool, d: int) -> Calls:
-    code = _rand_k_code(sends_seed, d)
+def _rand_k_encode_calls(rng: Generator, real: str, d: int, k: int) -> Calls:
     for minus, contracted in (None, False), (scaled_rows(rng, real, d), True):
-        payload = unwritten((ROWS, RandK(code.k).nbytes(d, real)), np.uint8)
-        yield *key_arguments(), scaled_rows(rng, real, d), minus, payload, code.k, code.low, contracted, no_flags()
-
-
-def _rand_k_decode_calls(rng: Generator, real: str, sends_seed: bool, d: int) -> Calls:
-    return _decode_calls(RandK, rng, real, _rand_k_code(sends_seed, d))
-
-
-def _rand_k_parameters(like: Array, k: int, low: int) -> Parameters:
-    d = like.shape[1]
-    return like.dtype.char, places.place_bytes(d, k, low) > rand_k.SEED_BYTES, _sample_length(d)
-
-
-def _rand_k_cases(widths: tuple[int, ...]) -> list[Parameters]:
-    return [(real, *case) for real in REALS for case in ((True, SHORT), (False, LONG), (True, PART + LONG))]
-
-
-def _top_k_cases(widths: tuple[int, ...]) -> list[Parameters]:
-    return [(real, *case) for real in REALS for case in ((False, SHORT), (True, LONG), (False, PART + LONG))]
+        v, payload = scaled_rows(rng, real, d), unwritten((ROWS, RandK(k).nbytes(d, real)), np.uint8)
+        yield *key_arguments(), v, minus, payload, k, places_of(d, k).low, contracted, no_flags()
 
 
 @flagging
-def _unpack_places(stream: Array, d: int, low: int, places: Array) -> None:
-    places[...] = 0
-    places[...] = places_of(d, places.shape[1]).plain_unpack(stream)
+def _rand_k_decode(payload: Array, k: int, *targets: Any) -> None:
+    like = _target(*targets)
+    _apply(*RandK(k)._read(payload, like.shape[1], like.dtype), *targets)
 
 
-def _unpack_places_calls(rng: Generator, bitmap: bool, d: int) -> Calls:
-    code = _code(bitmap, d)
-    yield code.plain_pack(_places(rng, code)), code.d, code.low, unwritten((ROWS, code.k), np.int64), no_flags()
-
-
-def _scatter_calls(rng: Generator, real: str, add: bool) -> Calls:
-    code = _code(False)
-    yield _places(rng, code), scaled_rows(rng, real)[:, -code.k :].copy(), scaled_rows(rng, real), 0.3 if add else None
+def _rand_k_decode_calls(rng: Generator, real: str, is_long: bool) -> Calls:
+    d = PART + LONG if is_long else SHORT
+    payload = RandK(d // 4).encode(scaled_rows(rng, real, d), KEY)
+    for u in None, scaled_rows(rng, real, d):
+        yield payload, d // 4, u, unwritten((ROWS, d), real), 0.3, no_flags()
 
 
 OPERATIONS = (
@@ -194,49 +170,32 @@ OPERATIONS = (
         c="sparse",
         cuda=largest.top_k,
         sample=_top_k_calls,
-        parameters=lambda v, minus, payload, start, k, low, *_: _top_k_parameters(v, low),
-        cases=_top_k_cases,
+        parameters=lambda v, minus, payload, start, k, low, *_: _sparse_case(v, k, low),
+        cases=_sparse_cases,
         flags=Flags.SENT,
     ),
     Operation(
-        numpy=partial(_decode, TopK),
-        cuda=largest.top_k_decode,
-        sample=_top_k_decode_calls,
-        parameters=lambda payload, u, out, k, low, *_: _top_k_parameters(out if u is None else u, low),
-        cases=_top_k_cases,
+        numpy=_sparse_decode,
+        cuda=places.sparse_decode,
+        sample=_sparse_decode_calls,
+        parameters=lambda payload, start, k, low, values, *targets: _sparse_case(_target(*targets), k, low),
+        cases=_sparse_cases,
         flags=Flags.RECEIVED,
     ),
     Operation(
         numpy=_rand_k_encode,
         cuda=rand_k.rand_k_encode,
         sample=_rand_k_encode_calls,
-        parameters=lambda seed, round, tag, ids, v, minus, payload, k, low, *_: _rand_k_parameters(v, k, low),
-        cases=_rand_k_cases,
+        parameters=lambda seed, round, tag, ids, v, minus, payload, k, low, *_: _sparse_case(v, k, low),
+        cases=_sparse_cases,
         flags=Flags.SENT,
     ),
     Operation(
-        numpy=partial(_decode, RandK),
+        numpy=_rand_k_decode,
         cuda=rand_k.rand_k_decode,
         sample=_rand_k_decode_calls,
-        parameters=lambda payload, u, out, k, low, *_: _rand_k_parameters(out if u is None else u, k, low),
-        cases=_rand_k_cases,
-        flags=Flags.RECEIVED,
-    ),
-    Operation(
-        numpy=_unpack_places,
-        c="sparse",
-        cuda=places.unpack_places,
-        sample=_unpack_places_calls,
-        parameters=lambda stream, d, low, *_: (low < 0, _sample_length(d)),
-        cases=lambda widths: [(True, SHORT), (False, PART + LONG)],
-        flags=Flags.RECEIVED,
-    ),
-    Operation(
-        numpy=plain_scatter,
-        c="sparse",
-        cuda=places.scatter,
-        sample=_scatter_calls,
-        parameters=lambda places, values, out, step: (out.dtype.char, step is not None),
+        parameters=lambda payload, k, *targets: (_target(*targets).dtype.char, _target(*targets).shape[1] > PART),
         cases=lambda widths: product(REALS, BOTH),
+        flags=Flags.RECEIVED,
     ),
 )

@@ -4,6 +4,8 @@ import copy
 import itertools
 import mmap
 import sys
+from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -424,16 +426,9 @@ def check_top_k(device, v, k):
     values = np.ascontiguousarray(found[:, :size]).view(v.dtype)
     assert same_bits(values, np.take_along_axis(v, at, axis=1)) and kept()
 
-    places, kept = guarded(device, (len(v), k), np.int64)
-    assert launchers.unpack_places(device.give(found[:, size:].copy()), d, code.low, places)
-    np.testing.assert_array_equal(device.take(places), at)
-    out = device.give(np.full(v.shape, np.nan, v.dtype))
-    launchers.scatter(places, device.give(values), out, None)
-    assert same_bits(device.take(out), expected) and kept()
-
     (out, kept), bad = guarded(device, v.shape, v.dtype), device.give(np.zeros(len(v), np.int32))
     out[...] = 0
-    launchers.top_k_decode(payload, None, out, k, code.low, 0.0, bad)
+    launchers.sparse_decode(payload, size, k, code.low, None, None, out, 0.0, bad)
     assert same_bits(device.take(out), expected) and kept() and not device.take(bad).any()
 
 
@@ -519,6 +514,13 @@ def test_top_k_refuses_rows_that_are_not_finite(device, dtype, d):
 # --- rand-k --------------------------------------------------------------------------------------------------------------
 
 
+def flagging(bad):
+    """The decoders of a `Device`, with these flags."""
+    return SimpleNamespace(
+        **{name: partial(getattr(launchers, name), bad=bad) for name in ("sparse_decode", "rand_k_decode")}
+    )
+
+
 def check_rand_k(device, v, u, compressor, key=KEY):
     """The payload of v − u, and what it does to u."""
     rows, k, low = len(v), compressor.k, compressor.places(v.shape[1]).low
@@ -528,7 +530,7 @@ def check_rand_k(device, v, u, compressor, key=KEY):
     launchers.rand_k_encode(*key.constants, *inputs, payload, k, low, compressor.contracted, bad)
     np.testing.assert_array_equal(device.take(payload), expected)
     estimate, moved = device.give(u), device.give(u)
-    launchers.rand_k_decode(payload, moved, estimate, k, low, 0.3, bad)
+    compressor._apply_on(flagging(bad), payload, v.shape[1], v.dtype, moved, estimate, 0.3)
     assert same_bits(device.take(estimate), compressor.advance(expected, u, 0.3)) and same_bits(device.take(moved), u)
     assert kept() and not device.take(bad).any()
 
@@ -569,30 +571,30 @@ def test_rand_k_refuses_what_the_cpu_refuses(device, dtype, d):
     assert device.take(bad).tolist() == [1, 0, 1, 1, 0]
     payload[1, -2:] = 0xFF
     bad = device.give(np.zeros(5, np.int32))
-    launchers.rand_k_decode(device.give(payload), None, device.give(v), 10, low, 0.0, bad)
+    launchers.rand_k_decode(device.give(payload), 10, None, device.give(v), 0.0, bad)
     assert device.take(bad).tolist() == [0, 1, 0, 0, 0]
 
 
 # --- places --------------------------------------------------------------------------------------------------------------
 
 
-FEW, MANY = [(1, 1), (2, 1), (33, 33), (100, 10), (2**34, 1), (2**34, 20)], [(1000, 700), (40000, 9000), (2**34, 300)]
+def received(device, stream, code):
+    """The rows that have the values 1 to k at the places of a stream, and which of them are bad."""
+    values = np.tile(np.arange(1.0, code.k + 1), (len(stream), 1))
+    (out, kept), bad = guarded(device, (len(stream), code.d), float), device.give(np.zeros(len(stream), np.int32))
+    out[...] = 0
+    launchers.sparse_decode(device.give(stream), 0, code.k, code.low, device.give(values), None, out, 0.0, bad)
+    assert kept()
+    return device.take(out), device.take(bad)
 
 
-@pytest.mark.parametrize("d, k", FEW + MANY)
-def test_places(device, monkeypatch, d, k):
-    monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", 12)
+@pytest.mark.parametrize("d, k", [(1, 1), (2, 1), (33, 33), (100, 10), (1000, 700), (40000, 1), (40000, 9000)])
+def test_places(device, d, k):
     rng, code = np.random.default_rng(k), places_of(d, k)
-    draws = (
-        rng.choice(d, k, replace=False) if d < 10**6 else np.unique(rng.integers(0, d, 9 * k))[:k] for _ in range(3)
-    )
-    at = np.sort(np.stack(list(draws)))
+    at = np.sort([rng.choice(d, k, replace=False) for _ in range(3)])
     at[0], at[1, -1] = np.arange(d - k, d), d - 1
-    stream, low = device.give(code.pack(at)), code.low
-    places, kept_places = guarded(device, at.shape, np.int64)
-    assert launchers.unpack_places(stream, d, low, places)
-    np.testing.assert_array_equal(device.take(places), at)
-    assert kept_places()
+    out, bad = received(device, code.pack(at), code)
+    assert same_bits(out, fill(at, np.tile(np.arange(1.0, k + 1), (3, 1)), d)) and not bad.any()
 
 
 @pytest.mark.parametrize("d, k", [(33, 30), (100, 10), (5000, 40), (9000, 200)])
@@ -604,25 +606,23 @@ def test_bytes_that_are_no_places_are_seen(device, d, k):
         row[rng.integers(code.nbytes)] ^= 1 << rng.integers(8)
     for row in rows[30:]:
         row[:] = rng.integers(0, 256, code.nbytes)
-    bad = device.give(np.zeros(40, np.int32))
-    places = device.give(np.zeros((40, k), np.int64))
-    assert launchers.unpack_places(device.give(rows), d, code.low, places, bad=bad) is None
-    for i, marked in enumerate(device.take(bad)):
+    out, bad = received(device, rows, code)
+    for i, marked in enumerate(bad):
         try:
             expected = code.unpack(rows[[i]])[0]
         except TransportError:
             assert marked
         else:
             assert not marked
-            np.testing.assert_array_equal(device.take(places)[i], expected)
+            np.testing.assert_array_equal(np.flatnonzero(out[i]), expected)
 
 
-def test_scatter_adds(device, dtype):
+def test_received_entries_are_added(device, dtype):
     u, at = rows_of(100, dtype, 3), np.tile(np.arange(3, 100, 7), (5, 1))
     values, expected = rows_of(14, dtype), u.copy()
     np.put_along_axis(expected, at, np.take_along_axis(u, at, axis=1) + dtype(0.3) * values, axis=1)
-    out = device.give(u)
-    launchers.scatter(device.give(at), device.give(values), out, 0.3)
+    out, code, bad = device.give(u), places_of(100, 14), device.give(np.zeros(5, np.int32))
+    launchers.sparse_decode(device.give(code.pack(at)), 0, 14, code.low, device.give(values), out, None, 0.3, bad)
     assert same_bits(device.take(out), expected)
 
 
@@ -751,18 +751,22 @@ def test_top_k_beyond_2_to_the_31(ends_of_rows, k):
     assert same_bits(values, np.take_along_axis(expected, at, axis=1)) and same_bits(payload, code.pack(seen[at]))
 
 
-@pytest.mark.parametrize("kind", [TopK, RandK])
-def test_entries_are_received_beyond_2_to_the_32(emulator, emulate, monkeypatch, kind):
+@pytest.mark.parametrize("kind, d, k", [(TopK, 2**33 + 1029, 20), (RandK, 3 * 2**30 + 1029, 30)])
+def test_entries_are_received_beyond_2_to_the_32(emulator, emulate, monkeypatch, kind, d, k):
     """Rand-k draws its indices there as the CPU does. Its encoder would have to read the whole rows."""
     emulate(emulator)
     monkeypatch.setattr("decentral.kernels.gpu.places.BLOCKS", 4)
-    d, k, seeds = 3 * 2**30 + 1029, 300, np.array([[7], [2**32 - 1]], np.uint32)
+    seeds = np.array([[7], [2**32 - 1]], np.uint32)
     code, values = places_of(d, k), np.random.default_rng(0).standard_normal((2, k), np.float32)
-    at = np.sort(sample_batches(Key(0, Purpose.AGENT_MESSAGE, 0, seeds[:, 0].astype(np.int64)), np.full(2, d), k))
-    parts = (values, code.pack(at)) if kind is TopK else (seeds, values)
+    if kind is TopK:
+        at = np.sort(np.random.default_rng(0).integers(d, size=(2, k)))
+        parts = values, code.pack(at)
+    else:
+        at = np.sort(sample_batches(Key(0, Purpose.AGENT_MESSAGE, 0, seeds[:, 0].astype(np.int64)), np.full(2, d), k))
+        parts = seeds, values
     payload = np.concatenate([part.view(np.uint8) for part in parts], axis=1)
     out, bad = huge(2 * d, np.float32).reshape(2, d), np.zeros(2, np.int32)
-    getattr(launchers, kind.gpu_decoder)(payload, None, out, k, code.low, 0.0, bad)
+    kind(k)._apply_on(flagging(bad), payload, d, out.dtype, None, out, 0.0)
     assert same_bits(np.take_along_axis(out, at, axis=1), values) and not bad.any()
 
 
@@ -778,16 +782,16 @@ def test_the_order_of_threads_does_not_matter(emulator, emulate, dtype):
             np.zeros((len(v), 4 + LONG // 8), np.uint8),
         )
         code = places_of(LONG, 9000)
-        sparse, places = np.zeros((len(v), code.nbytes), np.uint8), np.zeros((len(v), 9000), np.int64)
+        sparse, out = np.zeros((len(v), code.nbytes), np.uint8), np.zeros_like(v)
         values = np.zeros((len(v), 9000), dtype)
         launchers.quantize_encode(*key.constants, key.ids, v, None, payload, *encoding(q.grid(LONG)))
         launchers.sign_encode(v, None, signs, True)
         launchers.top_k(v, None, sparse, 0, 9000, code.low, values)
-        launchers.unpack_places(sparse, LONG, code.low, places)
+        launchers.sparse_decode(sparse, 0, 9000, code.low, values, None, out, 0.0, np.zeros(len(v), np.int32))
         drawn, fixed = np.zeros((len(v), 4 + 900 * v.itemsize), np.uint8), np.zeros((len(v), 3 * LONG // 8), np.uint8)
         launchers.rand_k_encode(*key.constants, key.ids, v, None, drawn, 900, 4, False, np.zeros(len(v), np.int32))
         launchers.absolute_encode(*key.constants, key.ids, v, fixed, 6, 3, 0.3, True)
-        found.append([a.tobytes() for a in (payload, signs, sparse, values, places, drawn, fixed)])
+        found.append([a.tobytes() for a in (payload, signs, sparse, values, out, drawn, fixed)])
     assert found[0] == found[1]
 
 
@@ -814,13 +818,8 @@ def test_a_call_of_the_compiled_functions_is_a_call_of_these(emulator, emulate):
     d, k, rng = 1500, 70, np.random.default_rng(0)
     q, code = Quantize(7, "2", 96), places_of(d, k)
     grid, key = q.grid(d), (*KEY.constants, KEY.ids)
-    v, u, out, at = (
-        rows_of(d, np.float32),
-        rows_of(d, np.float32, 1),
-        np.zeros((5, d), np.float32),
-        largest(rows_of(d, float), k),
-    )
-    payload, places = q.encode(v, KEY), code.pack(at)
+    v, u, out = rows_of(d, np.float32), rows_of(d, np.float32, 1), np.zeros((5, d), np.float32)
+    payload = q.encode(v, KEY)
     ptr, head, w = np.array([0, 2, 2, 5]), np.array([4, 1, 2, 0, 3]), rng.random(5).astype(np.float32)
     signs, chosen = ScaledSign().encode(v, KEY), np.zeros((5, 4 * k + code.nbytes), np.uint8)
     calls = [
@@ -839,9 +838,6 @@ def test_a_call_of_the_compiled_functions_is_a_call_of_these(emulator, emulate):
         (sparse, "sign_decode", signs, out),
         (sparse, "top_k", v, None, chosen, 4 * k, k, code.low, None),
         (sparse, "top_k", v, u, chosen, 4 * k, k, code.low, np.zeros((5, k), np.float32)),
-        (sparse, "unpack_places", places, d, code.low, np.zeros_like(at)),
-        (sparse, "scatter", at, v[:, :k].copy(), out, None),
-        (sparse, "scatter", at, v[:, :k].copy(), u, 0.3),
     ]
     for module, name, *arguments in calls:
         one, other = copy.deepcopy(arguments), copy.deepcopy(arguments)

@@ -26,7 +26,8 @@ def test_reading_agrees_with_numpy(device, dtype, d, k):
         except TransportError:
             valid[row] = False
     out, bad = device.give(np.zeros((rows, d), dtype)), device.give(np.zeros(rows, np.int32))
-    launchers.top_k_decode(device.give(np.hstack((values.view(np.uint8), stream))), None, out, k, code.low, 0.0, bad)
+    payload = device.give(np.hstack((values.view(np.uint8), stream)))
+    launchers.sparse_decode(payload, values[0].nbytes, k, code.low, None, None, out, 0.0, bad)
     np.testing.assert_array_equal(device.take(bad) == 0, valid)
     expected = np.zeros((rows, d), dtype)
     np.put_along_axis(expected, places, values, axis=1)
