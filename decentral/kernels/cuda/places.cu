@@ -122,7 +122,8 @@ template <typename Real> INLINE bool receive(const u8 *value, Real *u, Real *out
     return finite(magnitude(q));
 }
 
-/* Applies messages to u and out (rows, d). The k values of a row begin `values_offset` bytes into its row of `values`. */
+/* Applies messages to u and out (rows, d). The k values of a row begin `values_offset` bytes into its row of `values`.
+ * A bad row leaves its entries of u and out unspecified, because it may repeat a place. */
 template <typename Real>
 KERNEL sparse_decode(const u8 *payload, const u32 *counts, i64 row_bytes, i64 offset, i64 k, i64 highs, int low, u32 parts, i64 d,
                      const u8 *values, i64 values_bytes, i64 values_offset, Real *u, Real *out, Real step, int *bad) {

@@ -127,6 +127,12 @@ def on_gpu(request):
 
 
 @pytest.fixture
+def repeated_indices(monkeypatch):
+    """A damaged message may repeat an index, so that two threads write one entry of a refused row. The simulator must allow that."""
+    monkeypatch.delenv("SIMGPU_RACES", raising=False)
+
+
+@pytest.fixture
 def emulate(monkeypatch):
     """Puts the emulator in the place of CuPy, its threads in one order or the other."""
 

@@ -598,7 +598,7 @@ def test_places(device, d, k):
 
 
 @pytest.mark.parametrize("d, k", [(33, 30), (100, 10), (5000, 40), (9000, 200)])
-def test_bytes_that_are_no_places_are_seen(device, d, k):
+def test_bytes_that_are_no_places_are_seen(device, repeated_indices, d, k):
     """As the NumPy code sees them, row by row, for random bits that are sometimes places and mostly not."""
     rng, code = np.random.default_rng(d), places_of(d, k)
     rows = code.pack(np.tile(np.arange(d - k, d), (40, 1)))

@@ -10,7 +10,7 @@ from tests.support.operations import launchers
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 @pytest.mark.parametrize("d, k", [(2, 1), (30, 10), (1000, 3), (8192, 300), (2100, 1500), (9000, 400)])
-def test_reading_agrees_with_numpy(device, dtype, d, k):
+def test_reading_agrees_with_numpy(device, repeated_indices, dtype, d, k):
     rng = np.random.default_rng(0)
     code, rows = places_of(d, k), 16
     places = np.sort([rng.choice(d, k, replace=False) for _ in range(rows)], axis=1)
