@@ -22,7 +22,6 @@ from decentral.compressors.base import (
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.quantize import Quantize
 from decentral.errors import ConfigError, NonFiniteError, damaged
-from decentral.kernels.gpu.largest import SAMPLES
 from decentral.random import Key, Purpose, sample_batches
 from decentral.state import Array
 
@@ -73,17 +72,33 @@ class Sparse(Compressor):
         return places_of(d, self.kept(d))
 
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
-        _, empty = kernels.of(payload)
-        return scatter(*self._read(payload, d, dtype), empty((len(payload), d), dtype))
+        device = kernels.device_of(payload)
+        if device is None:
+            return scatter(*self._read(payload, d, dtype), np.empty((len(payload), d), dtype))
+        expect(payload, self.nbytes(d, dtype))
+        out: Array = device.namespace.zeros((len(payload), d), dtype)
+        self._apply_on(device, contiguous(payload), d, dtype, None, out, 0.0)
+        return out
 
     def advance(self, payload: Array, u: Array, step: float) -> Array:
         """Run `Compressor.advance` on the transmitted entries only, since q is zero elsewhere."""
         if not u.flags.c_contiguous:
             return super().advance(payload, u, step)
-        places, q = self._read(payload, u.shape[1], u.dtype)
-        estimate = u if step == 1 else scatter(places, q, u.copy(), 1.0)
+        d = u.shape[1]
+        estimate = u if step == 1 else u.copy()
+        if device := kernels.device_of(payload):
+            expect(payload, self.nbytes(d, u.dtype))
+            self._apply_on(device, contiguous(payload), d, u.dtype, u, None if step == 1 else estimate, step)
+            return estimate
+        places, q = self._read(payload, d, u.dtype)
+        if step != 1:
+            scatter(places, q, estimate, 1.0)
         scatter(places, q, u, step)
         return estimate
+
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        """Read a payload and apply its entries on a GPU. `targets` are the arguments u, out and step of `sparse_decode`."""
+        raise NotImplementedError
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         """Decode a payload into increasing indices and their values, both of shape (rows, k)."""
@@ -94,13 +109,12 @@ class Sparse(Compressor):
 
 
 def scatter(places: Array, values: Array, out: Array, step: float | None = None) -> Array:
-    """Write `values` (rows, k) to the indices `places` (rows, k) of `out` (rows, d), and return `out`.
+    """Write `values` (rows, k) to the indices `places` (rows, k) of `out` (rows, d) on the CPU, and return `out`.
 
     If `step` is None, all other entries are set to zero. Otherwise `step * values` is added to the existing entries.
     """
-    backend, _ = kernels.sparse_of(out)
-    if backend is not None:
-        backend.scatter(places, values, out, step)
+    if kernels.sparse is not None:
+        kernels.sparse.scatter(places, values, out, step)
         return out
     return plain_scatter(places, values, out, step)
 
@@ -146,6 +160,22 @@ class RandK(Sparse):
         return not self.contracted
 
     def encode(self, v: Array, key: Key) -> Array:
+        device = kernels.device_of(v)
+        return self.plain_encode(v, key) if device is None else self._encode_on(device, v, None, key)
+
+    def encode_difference(self, x: Array, u: Array, key: Key) -> Array:
+        device = kernels.device_of(x)
+        return self.encode(x - u, key) if device is None else self._encode_on(device, x, contiguous(u), key)
+
+    def _encode_on(self, device: Any, v: Array, minus: Array | None, key: Key) -> Array:
+        rows, d = v.shape
+        code = self.places(d)
+        payload: Array = device.empty((rows, self.nbytes(d, v.dtype)), np.uint8)
+        device.rand_k_encode(*key.constants, key.ids, contiguous(v), minus, payload, code.k, code.low, self.contracted)
+        return payload
+
+    def plain_encode(self, v: Array, key: Key) -> Array:
+        """Implement `encode` with array operations of NumPy or CuPy."""
         refuse_non_finite(v)
         d = v.shape[1]
         seed = key.words(1)
@@ -165,14 +195,19 @@ class RandK(Sparse):
         places = self._draw(head.view("<u4"), d) if self._sends_seed(d) else self.places(d).unpack(head)
         return places, as_values(payload[:, cut:], dtype)
 
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        code = self.places(d)
+        if self._sends_seed(d):
+            device.rand_k_decode(payload, code.k, *targets)
+        else:
+            device.sparse_decode(payload, 0, code.k, code.low, None, *targets)
+
     def _draw(self, seed: Array, d: int) -> Array:
         """Return the increasing indices (rows, k) that the uint32 seeds (rows, 1) determine."""
-        key = Key(0, Purpose.AGENT_MESSAGE, 0, seed[:, 0].astype(np.int64))
-        device = kernels.device_of(seed)
-        if device is not None:
-            drawn: Array = device.empty((len(seed), self.kept(d)), np.int64)
-            device.sample_places(*key.constants, key.ids, d, drawn)
+        if (xp := kernels.namespace(seed)) is not np:  # Array operations would take several launches for each index.
+            drawn: Array = xp.asarray(self._draw(xp.asnumpy(seed), d))
             return drawn
+        key = Key(0, Purpose.AGENT_MESSAGE, 0, seed[:, 0].astype(np.int64))
         places = sample_batches(key, np.full(len(seed), d, np.int64), self.kept(d))
         if kernels.sparse is None or d > DENSE * places.shape[1]:
             return np.sort(places, axis=1)
@@ -213,30 +248,22 @@ def largest(v: Array, k: int) -> Array:
     return np.nonzero(keep)[1].reshape(len(v), k)
 
 
-def write_largest(
-    v: Array, minus: Array | None, places: Places, payload: Array, values: Array | None = None, stream: int = 0
-) -> None:
+def write_largest(v: Array, minus: Array | None, places: Places, payload: Array, values: Array | None = None) -> None:
     """Write the top-k entries of `v`, or of `v - minus`, into a payload.
 
     Args:
         places: The index code, which also gives k.
         payload: The output, shape (rows, bytes). The coded indices go to the end of each row.
         values: The output for the values, shape (rows, k). If None, they go into `payload` before the indices.
-        stream: Identifies a sequence of calls. A GPU starts its search from the previous threshold of that sequence.
 
     Raises:
         NonFiniteError: If a row holds NaN or infinity. The error lists these rows.
     """
     start = payload.shape[1] - places.nbytes
-    backend, _ = places.kernels_of(v)
-    if backend is not None:
+    backend, _ = kernels.sparse_of(v)
+    if backend is not None and places.d < 2**32:
         u = None if minus is None else contiguous(minus)
-        call = contiguous(v), u, payload, start, places.k, places.low, values
-        bad = (
-            backend.top_k(*call)
-            if backend is kernels.sparse
-            else backend.top_k(*call, backend.search_of(v, u, places.k, stream))
-        )
+        bad = backend.top_k(contiguous(v), u, payload, start, places.k, places.low, values)
         if bad is not None:
             raise NonFiniteError(bad)
         return
@@ -286,20 +313,17 @@ class TopK(Largest):
         d = v.shape[1]
         _, empty = kernels.of(v)
         payload: Array = empty((len(v), self.nbytes(d, v.dtype)), np.uint8)
-        write_largest(v, minus, self.places(d), payload, stream=key.purpose)
+        write_largest(v, minus, self.places(d), payload)
         return payload
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         expect(payload, self.nbytes(d, dtype))
-        device = kernels.device_of(payload)
-        if device is not None and d <= SAMPLES:  # One launch reads a short row.
-            code = self.places(d)
-            places = device.empty((len(payload), code.k), np.int64)
-            values = device.empty((len(payload), code.k), dtype)
-            device.top_k_read(contiguous(payload), d, code.low, places, values)
-            return places, values
         cut = self.kept(d) * np.dtype(dtype).itemsize
         return self.places(d).unpack(payload[:, cut:]), as_values(payload[:, :cut], dtype)
+
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        code = self.places(d)
+        device.sparse_decode(payload, payload.shape[1] - code.nbytes, code.k, code.low, None, *targets)
 
     def nbytes(self, d: int, dtype: Any) -> int:
         return self.kept(d) * np.dtype(dtype).itemsize + self.places(d).nbytes
@@ -330,7 +354,7 @@ class TopKQuantize(Largest):
         _, empty = kernels.of(v)
         payload: Array = empty((len(v), self.nbytes(d, v.dtype)), np.uint8)
         values: Array = empty((len(v), self.kept(d)), v.dtype)
-        write_largest(v, minus, self.places(d), payload, values, key.purpose)
+        write_largest(v, minus, self.places(d), payload, values)
         payload[:, : self.quantize.nbytes(self.kept(d), v.dtype)] = self.quantize.encode(values, key)
         return payload
 
@@ -339,6 +363,12 @@ class TopKQuantize(Largest):
         k = self.kept(d)
         cut = self.quantize.nbytes(k, dtype)
         return self.places(d).unpack(payload[:, cut:]), self.quantize.decode(payload[:, :cut], k, dtype)
+
+    def _apply_on(self, device: Any, payload: Array, d: int, dtype: Any, *targets: Any) -> None:
+        code = self.places(d)
+        cut = payload.shape[1] - code.nbytes
+        values = self.quantize.decode(payload[:, :cut], code.k, dtype)
+        device.sparse_decode(payload, cut, code.k, code.low, values, *targets)
 
     def nbytes(self, d: int, dtype: Any) -> int:
         return self.quantize.nbytes(self.kept(d), dtype) + self.places(d).nbytes

@@ -1,4 +1,4 @@
-"""Signs, top-k, and the indices of sparse messages."""
+"""Signs, top-k and rand-k."""
 
 from itertools import product
 from typing import Any
@@ -6,17 +6,24 @@ from typing import Any
 import numpy as np
 from numpy.random import Generator
 
-from decentral import kernels
-from decentral.compressors.places import Places, places_of
+from decentral.compressors.places import places_of
 from decentral.compressors.sign import NormSign, ScaledSign
-from decentral.compressors.sparse import plain_scatter, plain_write_largest
-from decentral.errors import NonFiniteError, damaged
+from decentral.compressors.sparse import RandK, TopK, as_values, plain_scatter, plain_write_largest
+from decentral.errors import NonFiniteError
 from decentral.kernels.devices import Flags
-from decentral.kernels.gpu import Array, largest, places, quantizers
-from decentral.kernels.gpu.largest import SAMPLES
-from decentral.random import sample_batches
-from decentral.self_check.operations.operation import BOTH, REALS, Calls, Operation, flagging, key_of, no_parameters
-from decentral.self_check.operations.samples import LONG, ROWS, SHORT, key_arguments, no_flags, scaled_rows, unwritten
+from decentral.kernels.gpu import TILE, Array, largest, places, quantizers, rand_k
+from decentral.kernels.gpu.places import PART
+from decentral.self_check.operations.operation import BOTH, REALS, Calls, Operation, Parameters, flagging, key_of
+from decentral.self_check.operations.samples import (
+    KEY,
+    LONG,
+    ROWS,
+    SHORT,
+    key_arguments,
+    no_flags,
+    scaled_rows,
+    unwritten,
+)
 
 
 @flagging
@@ -46,18 +53,21 @@ def _sign_decode_calls(rng: Generator, real: str) -> Calls:
     yield NormSign().plain_encode(scaled_rows(rng, real), None), unwritten((ROWS, LONG), real), no_flags()
 
 
-def _code(bitmap: bool, d: int = LONG) -> Places:
-    return places_of(d, d // 2 if bitmap else d // 50)
+def _sparse_case(like: Array, k: int, low: int) -> Parameters:
+    """Return the type, d and k of a sample with the same kernel and the same kind of index code."""
+    d = like.shape[1]
+    length = SHORT if d <= TILE else LONG if d <= PART else PART + LONG
+    is_short_code = places.place_bytes(d, k, low) <= rand_k.SEED_BYTES
+    return like.dtype.char, length, 2 if is_short_code else length // 2 if low < 0 else length // 50
 
 
-def _places(rng: Generator, code: Places) -> Array:
-    return np.sort([rng.choice(code.d, code.k, replace=False) for _ in range(ROWS)], axis=1)
+def _sparse_cases(widths: tuple[int, ...]) -> list[Parameters]:
+    sizes = (SHORT, 2), (LONG, LONG // 2), (PART + LONG, (PART + LONG) // 50)
+    return [(real, d, k) for real in REALS for d, k in sizes]
 
 
 @flagging
-def _top_k(
-    v: Array, minus: Array | None, payload: Array, start: int, k: int, low: int, values: Array | None, search: Any
-) -> None:
+def _top_k(v: Array, minus: Array | None, payload: Array, start: int, k: int, low: int, values: Array | None) -> None:
     v = v if minus is None else v - minus
     finite = np.isfinite(v)
     plain_write_largest(np.where(finite, v, v.dtype.type(0)), places_of(v.shape[1], k), payload, values)
@@ -65,67 +75,76 @@ def _top_k(
         raise NonFiniteError(rows)
 
 
-def _top_k_calls(rng: Generator, real: str, bitmap: bool, sampled: bool) -> Calls:
-    code = _code(bitmap, SAMPLES + LONG if sampled else LONG)
+def _top_k_calls(rng: Generator, real: str, d: int, k: int) -> Calls:
+    code = places_of(d, k)
     for minus, values in (None, None), (scaled_rows(rng, real, code.d), unwritten((ROWS, code.k), real)):
         start = code.k * np.dtype(real).itemsize if values is None else 0
         payload = unwritten((ROWS, start + code.nbytes), np.uint8)
-        yield scaled_rows(rng, real, code.d), minus, payload, start, code.k, code.low, values, None, no_flags()
+        yield scaled_rows(rng, real, code.d), minus, payload, start, code.k, code.low, values, no_flags()
+
+
+def _apply(at: Array, q: Array, u: Array | None, out: Array | None, step: float) -> None:
+    if out is not None:
+        np.put_along_axis(out, at, q if u is None else np.take_along_axis(u, at, axis=1) + q, axis=1)
+    if u is not None:
+        plain_scatter(at, q, u, step)
 
 
 @flagging
-def _top_k_read(payload: Array, d: int, low: int, places: Array, values: Array) -> None:
-    k = places.shape[1]
-    cut = k * values.dtype.itemsize
-    values[...] = payload[:, :cut].copy().view(values.dtype)
-    places[...] = 0
-    places[...] = places_of(d, k).plain_unpack(payload[:, cut:].copy())
-    if not np.isfinite(values).all():
-        raise damaged("NaN or infinite entries")
+def _sparse_decode(payload: Array, start: int, k: int, low: int, values: Array | None, *targets: Any) -> None:
+    like = _target(*targets)
+    code = places_of(like.shape[1], k)
+    if values is None:
+        values = as_values(payload[:, :start] if start else payload[:, code.nbytes :], like.dtype)
+    _apply(code.plain_unpack(payload[:, start : start + code.nbytes]), values, *targets)
 
 
-def _top_k_read_calls(rng: Generator, real: str, bitmap: bool) -> Calls:
-    code = _code(bitmap)
-    values = scaled_rows(rng, real, code.k)
-    payload = np.concatenate((values.view(np.uint8), code.plain_pack(_places(rng, code))), axis=1)
-    yield payload, code.d, code.low, unwritten(values.shape, np.int64), unwritten(values.shape, real), no_flags()
+def _target(u: Array | None, out: Array | None, *rest: Any) -> Array:
+    return out if u is None else u
 
 
-def _pack_places(places: Array, d: int, low: int, out: Array) -> None:
-    out[...] = places_of(d, places.shape[1]).plain_pack(places)
-
-
-def _pack_places_calls(rng: Generator, bitmap: bool) -> Calls:
-    code = _code(bitmap)
-    yield _places(rng, code), code.d, code.low, unwritten((ROWS, code.nbytes), np.uint8)
+def _sparse_decode_calls(rng: Generator, real: str, d: int, k: int) -> Calls:
+    payload, code = TopK(k).encode(scaled_rows(rng, real, d), KEY), places_of(d, k)
+    start = payload.shape[1] - code.nbytes
+    for values, u in (None, None), (scaled_rows(rng, real, k), scaled_rows(rng, real, d)):
+        yield payload, start, k, code.low, values, u, unwritten((ROWS, d), real), 0.3, no_flags()
 
 
 @flagging
-def _unpack_places(stream: Array, d: int, low: int, places: Array) -> None:
-    places[...] = 0
-    places[...] = places_of(d, places.shape[1]).plain_unpack(stream)
+def _rand_k_encode(
+    seed: int,
+    round: int,
+    tag: int,
+    ids: Array,
+    v: Array,
+    minus: Array | None,
+    payload: Array,
+    k: int,
+    low: int,
+    contracted: bool,
+) -> None:
+    payload[...] = 0
+    v = v if minus is None else v - minus
+    payload[...] = RandK(k, contracted=contracted).plain_encode(v, key_of(seed, round, tag, ids))
 
 
-def _unpack_places_calls(rng: Generator, bitmap: bool) -> Calls:
-    code = _code(bitmap)
-    yield code.plain_pack(_places(rng, code)), code.d, code.low, unwritten((ROWS, code.k), np.int64), no_flags()
+def _rand_k_encode_calls(rng: Generator, real: str, d: int, k: int) -> Calls:
+    for minus, contracted in (None, False), (scaled_rows(rng, real, d), True):
+        v, payload = scaled_rows(rng, real, d), unwritten((ROWS, RandK(k).nbytes(d, real)), np.uint8)
+        yield *key_arguments(), v, minus, payload, k, places_of(d, k).low, contracted, no_flags()
 
 
-def _sample_places(seed: int, round: int, tag: int, ids: Array, d: int, places: Array) -> None:
-    """The CPU draws them, because Floyd's algorithm would take several array operations for each index."""
-    xp = kernels.namespace(ids)
-    key = key_of(seed, round, tag, ids if xp is np else xp.asnumpy(ids))
-    drawn = sample_batches(key, np.full(len(ids), d, np.int64), places.shape[1])
-    places[...] = xp.asarray(np.sort(drawn, axis=1))
+@flagging
+def _rand_k_decode(payload: Array, k: int, *targets: Any) -> None:
+    like = _target(*targets)
+    _apply(*RandK(k)._read(payload, like.shape[1], like.dtype), *targets)
 
 
-def _sample_places_calls(rng: Generator) -> Calls:
-    yield *key_arguments(), SHORT, unwritten((ROWS, SHORT // 2), np.int64)
-
-
-def _scatter_calls(rng: Generator, real: str, add: bool) -> Calls:
-    code = _code(False)
-    yield _places(rng, code), scaled_rows(rng, real)[:, -code.k :].copy(), scaled_rows(rng, real), 0.3 if add else None
+def _rand_k_decode_calls(rng: Generator, real: str, is_long: bool) -> Calls:
+    d = PART + LONG if is_long else SHORT
+    payload = RandK(d // 4).encode(scaled_rows(rng, real, d), KEY)
+    for u in None, scaled_rows(rng, real, d):
+        yield payload, d // 4, u, unwritten((ROWS, d), real), 0.3, no_flags()
 
 
 OPERATIONS = (
@@ -151,48 +170,32 @@ OPERATIONS = (
         c="sparse",
         cuda=largest.top_k,
         sample=_top_k_calls,
-        parameters=lambda v, minus, payload, start, k, low, *_: (v.dtype.char, low < 0, v.shape[1] > SAMPLES),
-        cases=lambda widths: [(real, bitmap, not bitmap) for real, bitmap in product(REALS, BOTH)],
+        parameters=lambda v, minus, payload, start, k, low, *_: _sparse_case(v, k, low),
+        cases=_sparse_cases,
         flags=Flags.SENT,
     ),
     Operation(
-        numpy=_top_k_read,
-        cuda=largest.top_k_read,
-        sample=_top_k_read_calls,
-        parameters=lambda payload, d, low, places, values, bad: (values.dtype.char, low < 0),
-        cases=lambda widths: product(REALS, BOTH),
+        numpy=_sparse_decode,
+        cuda=places.sparse_decode,
+        sample=_sparse_decode_calls,
+        parameters=lambda payload, start, k, low, values, *targets: _sparse_case(_target(*targets), k, low),
+        cases=_sparse_cases,
         flags=Flags.RECEIVED,
     ),
     Operation(
-        numpy=_pack_places,
-        c="sparse",
-        cuda=places.pack_places,
-        sample=_pack_places_calls,
-        parameters=lambda places, d, low, out: (low < 0,),
-        cases=lambda widths: product(BOTH),
+        numpy=_rand_k_encode,
+        cuda=rand_k.rand_k_encode,
+        sample=_rand_k_encode_calls,
+        parameters=lambda seed, round, tag, ids, v, minus, payload, k, low, *_: _sparse_case(v, k, low),
+        cases=_sparse_cases,
+        flags=Flags.SENT,
     ),
     Operation(
-        numpy=_unpack_places,
-        c="sparse",
-        cuda=places.unpack_places,
-        sample=_unpack_places_calls,
-        parameters=lambda stream, d, low, *_: (low < 0,),
-        cases=lambda widths: product(BOTH),
-        flags=Flags.RECEIVED,
-    ),
-    Operation(
-        numpy=_sample_places,
-        cuda=places.sample_places,
-        sample=_sample_places_calls,
-        parameters=no_parameters,
-        cases=lambda widths: [()],
-    ),
-    Operation(
-        numpy=plain_scatter,
-        c="sparse",
-        cuda=places.scatter,
-        sample=_scatter_calls,
-        parameters=lambda places, values, out, step: (out.dtype.char, step is not None),
+        numpy=_rand_k_decode,
+        cuda=rand_k.rand_k_decode,
+        sample=_rand_k_decode_calls,
+        parameters=lambda payload, k, *targets: (_target(*targets).dtype.char, _target(*targets).shape[1] > PART),
         cases=lambda widths: product(REALS, BOTH),
+        flags=Flags.RECEIVED,
     ),
 )
