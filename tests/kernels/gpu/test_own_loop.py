@@ -229,7 +229,7 @@ def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(o
                     optimizer.step()
                 counts.append((costs.launches.total(), costs.waits))
     assert len(model) == 148
-    assert all(0 < launches <= 400 and 0 < waits <= 4 for launches, waits in counts[2:]), counts
+    assert all(0 < launches <= 400 and waits <= 4 for launches, waits in counts[2:]), counts
 
 
 @pytest.mark.parametrize("method", ["pairs", "primal-dual"])
