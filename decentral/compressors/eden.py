@@ -131,10 +131,14 @@ class Eden(Compressor):
 class DampedEden(Eden):
     """The messages of `Eden`, of which `advance` adds only 1/(1 + ω). That share minimizes the error of the reference."""
 
+    def damped(self, step: float) -> float:
+        """Return the share of a decoded message that `advance` adds for this step."""
+        return step / (1 + OMEGA[self.bits])
+
     def advance(self, payload: Array, u: Array, step: float) -> Array:
         """Return the reference itself, which is the best estimate."""
         d = u.shape[1]
-        step /= 1 + OMEGA[self.bits]
+        step = self.damped(step)
         if d < rotated.SHORTEST or not u.flags.c_contiguous:
             super().advance(payload, u, step)
         else:

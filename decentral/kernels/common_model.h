@@ -72,7 +72,7 @@ FUNCTION(common_send) {
          OUT(job.payloads, &ranges, &row_bytes), IN(width, NULL), IN(bits, NULL));
     NEED(lay_out_ranges(&job.layout, width, bits, row_bytes, call->real), WRONG_RANGES);
     NEED(ranges == ceil_div(job.size, width), WRONG_RANGES);
-    run(&job.layout, ranges, OF_REAL(send_part), &job);
+    run_blocks(&job.layout, ranges, OF_REAL(send_part), &job);
     return done(call, PyBool_FromLong(!job.failed));
 }
 
@@ -103,7 +103,7 @@ FUNCTION(common_pull) {
     NEED(lay_out_ranges(&job.layout, width, bits, row_bytes, call->real), WRONG_RANGES);
     NEED(ranges == ceil_div(job.size, width) && blocks == ceil_div(job.size, BLOCK), WRONG_RANGES);
     NEED(!job.exponents || words == WORDS * blocks, WRONG_RANGES);
-    run(&job.layout, ranges, OF_REAL(pull_part), &job);
+    run_blocks(&job.layout, ranges, OF_REAL(pull_part), &job);
     return done(call, PyBool_FromLong(!job.failed));
 }
 

@@ -7,8 +7,18 @@
 #include "buffers.h"
 #include "threads.h"
 
+/* The random words and the quantizer of dense.c, for eden_ranges.h. Their functions for Python stay unused. */
+#pragma GCC diagnostic push
+#pragma GCC diagnostic ignored "-Wunused-function"
+#include "philox.h"
+#include "dense_shared.h"
+#include "dense_random.h"
+#include "dense_finite.h"
+#include "dense_quantize.h"
+#pragma GCC diagnostic pop
+
 enum { SHORTEST = 64, BLOCK = 256, WIDTH = 8 }; /* entries of the smallest block, of the largest, and of a vector */
-enum { SHORT = 1 << 14, PER_THREAD = 1 << 17 }; /* entries: too few to release the GIL; enough to start a thread */
+enum { PER_THREAD = 1 << 17 };                  /* entries that are enough to start a thread */
 #define SIGN 0x80000000u
 #define UNROLLED _Pragma("GCC unroll 8")
 
@@ -337,11 +347,15 @@ static int lay_out(Layout *layout, int64_t d, int64_t bits, int64_t row_bytes, c
 
 static const char WRONG_LAYOUT[] = "give 1 to 4 bits, rows of at least 64 entries, and a payload of their size";
 
-static void run(const Layout *layout, int64_t rows, Work *body, void *job) {
-    const int64_t entries = rows * layout->d;
-    PyThreadState *state = entries > SHORT ? PyEval_SaveThread() : NULL;
-    share(threads_for(entries, PER_THREAD), rows, ceil_div(PART, layout->d), layout->blocks, PART / BLOCK, body, job);
-    if (state) PyEval_RestoreThread(state);
+static void share_blocks(const Layout *layout, int64_t rows, Work *body, void *job) {
+    const int count = threads_for(rows * layout->d, PER_THREAD);
+    share(count, rows, ceil_div(PART, layout->d), layout->blocks, PART / BLOCK, body, job);
+}
+
+static void run_blocks(const Layout *layout, int64_t rows, Work *body, void *job) {
+    PyThreadState *own = unlock(rows * layout->d);
+    share_blocks(layout, rows, body, job);
+    lock(own);
 }
 
 FUNCTION(eden_encode) {
@@ -354,7 +368,7 @@ FUNCTION(eden_encode) {
     Encode job = {.seeds = seeds, .v = v, .minus = minus, .payload = payload};
     NEED(lay_out(&job.layout, d, bits, row_bytes, call->real), WRONG_LAYOUT);
     job.failed = PyMem_Calloc((size_t)rows + 1, 1);
-    if (job.failed) run(&job.layout, rows, encode, &job);
+    if (job.failed) run_blocks(&job.layout, rows, encode, &job);
     return done(call, failures(job.failed, rows));
 }
 
@@ -367,15 +381,20 @@ FUNCTION(eden_decode) {
          IN(step, NULL));
     Decode job = {.payload = payload, .u = u, .out = out, .step = step};
     NEED(lay_out(&job.layout, d, bits, row_bytes, call->real), WRONG_LAYOUT);
-    run(&job.layout, rows, decode, &job);
+    run_blocks(&job.layout, rows, decode, &job);
     return done(call, PyBool_FromLong(!job.damaged));
 }
 
 #include "common_model.h"
+#include "eden_ranges.h"
 
-static PyMethodDef methods[] = {METHOD(use_threads),    METHOD(eden_encode), METHOD(eden_decode),  METHOD(common_send),
-                                METHOD(common_average), METHOD(common_pull), {NULL, NULL, 0, NULL}};
+static PyMethodDef methods[] = {
+    METHOD(use_threads), METHOD(eden_encode), METHOD(eden_decode), METHOD(eden_encode_ranges), METHOD(eden_advance_ranges),
+    METHOD(common_send), METHOD(common_average), METHOD(common_pull), {NULL, NULL, 0, NULL}};
 
 MODULE("decentral.kernels._eden", "Kernels for decentral.compressors.rotated.");
 
-PyMODINIT_FUNC PyInit__eden(void) { return PyModule_Create(&module); }
+PyMODINIT_FUNC PyInit__eden(void) {
+    select_philox();
+    return PyModule_Create(&module);
+}

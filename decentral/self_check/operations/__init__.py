@@ -7,6 +7,7 @@ from decentral.self_check.operations import (
     common_model,
     draws,
     eden,
+    eden_ranges,
     minibatch,
     pairs,
     primal_dual,
@@ -19,6 +20,18 @@ from decentral.self_check.operations.operation import Operation
 
 OPERATIONS: dict[str, Operation] = {
     operation.name: operation
-    for module in (draws, quantizers, eden, sparse, sums, primal_dual, pairs, minibatch, steps, common_model)
+    for module in (
+        draws,
+        quantizers,
+        eden,
+        eden_ranges,
+        sparse,
+        sums,
+        primal_dual,
+        pairs,
+        minibatch,
+        steps,
+        common_model,
+    )
     for operation in module.OPERATIONS
 }
