@@ -7,9 +7,15 @@ from zlib import crc32
 import pytest
 
 from decentral import logs
-from decentral.errors import DecentralError
-from decentral.torch.loop.choice import rules
-from decentral.torch.loop.choice.defaults_migration import OtherRelease, Release, check_saved, choose_as
+from decentral.errors import ConfigError
+from decentral.torch.loop.choice.defaults_migration import (
+    OtherRelease,
+    Release,
+    check_saved,
+    choose_as,
+    keys_of_messages,
+    marks_of,
+)
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options
 from tests.compat.archives import unpacked
@@ -24,9 +30,9 @@ LOOPS = (
     {"has_optimizer": True, "hooked": False, "every": 3},
     {"has_optimizer": False, "hooked": False, "every": None},
 )
-RELEASES = ("CURRENT", "V0_9", "V0_4", "V0_2", "V0_1")
-"""A saved state may ask for the defaults of any of these."""
-CASES = [*product(LOOPS[:2], RELEASES), *product(LOOPS[2:], ("CURRENT", "V0_1"))]
+RELEASES = ("V0_19", "V0_9", "V0_4", "V0_2", "V0_1")
+"""A saved state may ask for the defaults of any of these. Releases 0.10 to 0.19 chose alike."""
+CASES = [*product(LOOPS[:2], RELEASES), *product(LOOPS[2:], ("V0_19", "V0_1"))]
 KEYS_AFTER_0_10 = ("exchange", "outer_momentum")
 """The keys that the method's table has gained since that release."""
 KEYS_AFTER_0_11 = ()
@@ -39,19 +45,8 @@ def summary(e, later_keys):
     return f"{table['name']} {crc32(content.encode()):08x}"
 
 
-def chosen(keys, loop):
-    """Return the summary of what `join` runs, or None if it refuses the call."""
-    try:
-        with logs.listening(mute=True):
-            choice = choose(Options(**loop, config="", keys=keys), 4)
-    except DecentralError:
-        return None
-    return summary(choice.experiment, KEYS_AFTER_0_11)
-
-
-def now_gets_the_mean(keys, loop):
-    """Up to release 0.19 these calls ran "pairs", which their states keep."""
-    return loop["hooked"] and keys.keys() <= {"delay"}
+def options_of(keys, loop):
+    return Options(**loop, config="", keys=keys, normalizes_steps=not loop.get("is_sgd"))
 
 
 def test_released_calls_keep_their_method():
@@ -60,45 +55,82 @@ def test_released_calls_keep_their_method():
         for (loop, release), expected in zip(CASES, recorded, strict=True):
             if expected is None:  # The release refused this call.
                 continue
-            if release == "CURRENT" and now_gets_the_mean(keys, loop):
-                release = "V0_12"
             with logs.listening(mute=True):
-                choice = choose_as(Release[release], Options(**loop, config="", keys=keys), 4)
+                choice = choose_as(Release[release], options_of(keys, loop), 4)
             if summary(choice.experiment, KEYS_AFTER_0_10) != expected:
                 changed.append((keys, loop, release, expected, choice.experiment.algorithm))
     assert changed == []
 
 
-def test_the_calls_of_0_11_keep_their_method():
+@pytest.mark.parametrize("release", [Release.V0_19, Release.V0_20])
+def test_the_calls_of_0_11_keep_their_method(release):
     for keys, recorded in json.loads(RECORD_0_11.read_text()):
         for loop, expected in zip(LOOPS, recorded, strict=True):
             if expected is not None:
-                assert chosen(keys, loop) == expected, (keys, loop)
+                choice = choose_as(release, options_of(keys, loop), 4)
+                assert summary(choice.experiment, KEYS_AFTER_0_11) == expected, (keys, loop)
 
 
-def test_the_states_of_0_12_keep_their_method():
-    """0.12.0 added no argument to `join`, and chose what the two releases before it have recorded."""
-    calls = []
-    for keys, recorded in json.loads(RECORD_0_10.read_text()):
-        for (loop, release), expected in zip(CASES, recorded, strict=True):
-            if release == "CURRENT" and len(keys) <= 2:  # The longer calls would take too much time.
-                calls.append((keys, loop, KEYS_AFTER_0_10, expected))
+def test_a_call_that_names_its_method_is_unchanged():
     for keys, recorded in json.loads(RECORD_0_11.read_text()):
         for loop, expected in zip(LOOPS, recorded, strict=True):
-            calls.append((keys, loop, KEYS_AFTER_0_11, expected))
-    for keys, loop, later_keys, expected in calls:
-        if expected is not None:
-            with logs.listening(mute=True):
-                choice = choose_as(Release.V0_12, Options(**loop, config="", keys=keys), 4)
-            assert summary(choice.experiment, later_keys) == expected, (keys, loop)
+            if expected is not None and "algorithm" in keys:
+                assert summary(choose(options_of(keys, loop), 4).experiment, KEYS_AFTER_0_11) == expected, (keys, loop)
 
 
-def test_a_new_rule_does_not_change_how_a_state_resumes(monkeypatch):
-    options = Options(has_optimizer=True, hooked=True, every=None, config="", keys={"graph": "one-peer"})
-    saved = choose(options, 4)
-    extended = (*rules.RULES[:2], rules.Rule(rules.always, "nids"), *rules.RULES[2:])
-    monkeypatch.setattr(rules, "RULES", extended)
-    monkeypatch.setattr(choose, "__defaults__", (extended,))
-    with pytest.raises(OtherRelease) as found:
-        check_saved(choose(options, 4), saved.method_name, Release.CURRENT.marks)
-    assert choose_as(found.value.release, options, 4).experiment == saved.experiment
+def resumed(saved, keys, loop):
+    """Return the choice with which a call continues the state of the choice `saved`."""
+    choice = choose(options_of(keys, loop), 4)
+    try:
+        check_saved(choice, saved.method_name, marks_of(saved), keys_of_messages(saved.experiment.algorithm))
+    except OtherRelease as other:
+        return choose_as(other.release, choice.options, 4)
+    return choice
+
+
+CHANGED_CALLS = [
+    {},
+    {"delay": True},
+    {"graph": "ring"},
+    {"compressor": "quantize:4"},
+    {"compressor": "eden:2"},
+    {"graph": "ring", "mixing_step": 0.5},
+    {"parts": 4},
+    {"parts": 4, "delay": 2},
+    {"parts": 4, "graph": "path"},
+    {"exchange": "mean"},
+    {"on_loss": "continue"},
+    {"patience": 0},
+]
+
+
+@pytest.mark.parametrize("release", [Release.V0_19, Release.V0_20, Release.CURRENT])
+@pytest.mark.parametrize("loop", LOOPS[:2], ids=["adam", "sgd"])
+def test_a_state_resumes_with_the_method_that_wrote_it(release, loop):
+    for keys in CHANGED_CALLS:
+        saved = choose_as(release, options_of(keys, loop), 4)
+        again = resumed(saved, keys, loop)
+        assert again.experiment == saved.experiment, keys
+        assert resumed(again, keys, loop).experiment == saved.experiment, keys
+
+
+@pytest.mark.parametrize(
+    ("former", "keys"),
+    [
+        ({"parts": 4, "exchange": "mean"}, {"parts": 4}),
+        ({"parts": 4}, {"parts": 4, "graph": "ring"}),
+        ({"graph": "ring"}, {"graph": "ring", "algorithm": "primal-dual"}),
+        ({"compressor": "quantize:2"}, {"compressor": "quantize:2", "algorithm": "lead"}),
+        ({"step_size": 0.5}, {"step_size": 0.5, "algorithm": "lead"}),
+    ],
+    ids=str,
+)
+def test_a_state_of_0_20_resumes_under_an_upgraded_call(former, keys):
+    saved = choose_as(Release.V0_20, options_of(former, LOOPS[0]), 4)
+    assert resumed(saved, keys, LOOPS[0]).experiment == saved.experiment
+
+
+def test_a_state_of_a_method_that_the_call_cannot_select_names_it():
+    saved = choose(options_of({"algorithm": "nids"}, LOOPS[0]), 4)
+    with pytest.raises(ConfigError, match='give algorithm="nids"'):
+        resumed(saved, {}, LOOPS[0])

@@ -23,7 +23,7 @@ from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks import sharded_optimizers
 from decentral.torch.loop.choice import defaults_migration as releases
 from decentral.torch.loop.choice.method import choose
-from decentral.torch.loop.choice.options import Options, checked_interval
+from decentral.torch.loop.choice.options import Options, checked_interval, normalizes_steps
 from decentral.torch.loop.core import patches
 from decentral.torch.loop.core.stock_clipping import clip_mean_gradient, listed_tensors
 from decentral.torch.loop.core.training import Iteration, Training
@@ -51,9 +51,9 @@ def join(
     This call is COLLECTIVE. All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
-    Without further arguments, it runs LT-ADMM-CC with AdamW and `exchange="mean"`. Keep the learning rate that suits
-    DistributedDataParallel. If the ranks wait for a narrow link, `join` prints values for `parts` and `delay`, which save
-    time but cost accuracy in a short run. Some arguments select another method: see docs/pytorch.md#methods-of-join.
+    Without `algorithm`, it runs LT-ADMM-CC in your optimizer, with `exchange="mean"` unless you name a graph. Only `patience`
+    and a time-varying graph select "pairs". Keep the learning rate that suits DistributedDataParallel. If the ranks wait
+    for a narrow link, `join` prints values for `parts` and `delay`, which save time but cost accuracy in a short run.
 
     Args:
         model: The model of this rank. All ranks must have the same architecture.
@@ -68,8 +68,8 @@ def join(
         allow_uneven: Whether the other ranks may train on for long without one that has run out of batches. The model
             then forgets its data. Otherwise all ranks get an error: see docs/pytorch.md#ranks-that-stop-early.
         keys: Settings as for `decentral.configure`, such as parts, exchange, algorithm, graph, compressor, timeout, delay and seed.
-            `patience=1.5` waits at most 1.5 step times for a partner. `on_loss="continue"` continues when a rank hangs
-            or dies.
+            `patience=1.5` waits at most 1.5 step times for a partner. `on_loss="continue"` continues when a rank dies,
+            and with "pairs" also when it hangs.
 
     Returns:
         A `Peers` object, which averages, saves and resumes the training.
@@ -102,9 +102,16 @@ def join(
         if allow_uneven not in (True, False):
             raise ConfigError(f"allow_uneven = {allow_uneven!r:.40}: give True or False")
         patches.check()
-        is_sgd = isinstance(optimizer, torch.optim.SGD)
         return Options(
-            optimizer is not None, has_hooks(optimizer), every, config, keys, overlap, is_sgd=is_sgd, agent=agent
+            optimizer is not None,
+            has_hooks(optimizer),
+            every,
+            config,
+            keys,
+            overlap,
+            is_sgd=isinstance(optimizer, torch.optim.SGD),
+            agent=agent,
+            normalizes_steps=normalizes_steps(optimizer),
         )
 
     number = job.admit()

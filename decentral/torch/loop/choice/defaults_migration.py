@@ -1,5 +1,6 @@
 """The defaults of older releases, so that a saved state resumes with the method that made it. A new training needs none."""
 
+from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
 from functools import partial
@@ -14,12 +15,16 @@ from decentral.algorithms.family import lineage
 from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.algorithms.replicas import suits
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, DecentralError
 from decentral.experiment.published import capped, ceilings
 from decentral.torch.loop.choice import rules
 from decentral.torch.loop.choice.method import Choice, choose
-from decentral.torch.loop.choice.options import Options
-from decentral.torch.loop.choice.traits import INNER
+from decentral.torch.loop.choice.options import Options, names_transport_key
+from decentral.torch.loop.choice.traits import INNER, INSIDE_KEYS
+
+DELAYED: dict[str, Any] = {"delay": True, "compressor": "eden:2"}
+LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
+"""Without the name of a method, these keys selected LEAD."""
 
 
 class Release(IntEnum):
@@ -33,9 +38,11 @@ class Release(IntEnum):
     """LT-ADMM-CC with AdamW had a mixing step of 0, and "lt-admm-cc" did not select it with `eden`."""
     V0_9 = 9
     """It had block gains, "lt-admm-cc" with `penalty` or `dual_step` was form E, and form A had another recursion."""
-    V0_12 = 12
-    """It differs from `CURRENT` only by the rules that are added to `rules.RULES` after it."""
-    CURRENT = 13
+    V0_19 = 19
+    """The default was "pairs"."""
+    V0_20 = 20
+    """A graph or a compressor selected "primal-dual" or LEAD, `parts` a ring, and `on_loss` "pairs". SGD had a delay."""
+    CURRENT = 21
 
     @property
     def marks(self) -> dict[str, bool]:
@@ -44,6 +51,7 @@ class Release(IntEnum):
             "displacement": self is Release.V0_1,
             "inner_mixes": self > Release.V0_4,
             "entry_gains": self > Release.V0_9,
+            "one_default": self > Release.V0_20,
         }
 
 
@@ -59,13 +67,13 @@ def choose_as(release: Release, options: Options, agents: int) -> Choice:
     """Return what `choose` returned in this release."""
     if release is Release.CURRENT:
         return choose(options, agents)
-    table = _rules_of(release)
-    choice = choose(options, agents, table)
-    if release is Release.V0_12:
-        return choice
+    select = partial(_select, release)
+    choice = choose(options, agents, select)
+    if release > Release.V0_9:
+        return replace(choice, former_marks=release.marks)
     name = choice.experiment.algorithm["name"]
     if release is Release.V0_1 or (release <= Release.V0_4 and name == INNER):
-        choice = choose(replace(options, every=None), agents, table)
+        choice = choose(replace(options, every=None), agents, select)
     former: dict[str, Any] = {}
     if name == INNER and release <= Release.V0_4:
         former["mixing_step"] = 0.0
@@ -77,50 +85,102 @@ def choose_as(release: Release, options: Options, agents: int) -> Choice:
     return replace(choice, options=options, former_marks=release.marks)
 
 
-def _rules_of(release: Release) -> list[rules.Rule]:
-    """Each table names all its rules, so that a new rule cannot change how a saved state resumes."""
+def _select(release: Release, options: Options, agents: int) -> rules.Selection:
+    if options.key_of_parts and options.named_method is None:
+        return rules.Selection(INNER, DELAYED)
     if release is Release.V0_1:
-        return [rules.PARTS, replace(rules.NAMED, applies=rules.always)]
-    in_optimizer = rules.IN_OPTIMIZER
-    if release <= Release.V0_9:
-        in_optimizer = replace(in_optimizer, applies=partial(_ran_in_optimizer, release))
-    if release is Release.V0_2:
-        return [rules.PARTS, in_optimizer, rules.NAMED, rules.PRIMAL_DUAL, rules.LEAD]
-    return [rules.PARTS, in_optimizer, rules.NAMED, rules.PAIRS, rules.PRIMAL_DUAL, rules.LEAD]
+        return rules.AS_NAMED
+    if _ran_in_optimizer(release, options):
+        return rules.IN_OPTIMIZER
+    if options.config or options.given & {"algorithm", "name"} or not options.hooked or options.given & LEAD_KEYS:
+        return rules.AS_NAMED
+    if release > Release.V0_2 and _ran_pairs(options):
+        if release is Release.V0_20 and _ran_mean(options):
+            return rules.Selection(INNER, DELAYED | {"exchange": "mean"})
+        return rules.PAIRS
+    if suits(options.parsed("primal-dual").method()[0].compressor):
+        return rules.Selection("primal-dual")
+    return rules.AS_NAMED
 
 
 def _ran_in_optimizer(release: Release, options: Options) -> bool:
-    if options.given & {"penalty", "dual_step"} and not rules.has_inner_keys(options):
+    if release <= Release.V0_9 and options.given & {"penalty", "dual_step"} and not rules.has_inner_keys(options):
         return False
-    if release is Release.V0_9:
+    if release >= Release.V0_9:
         return rules.fits_in_optimizer(options)
     return rules.fits_in_optimizer(options, suits, heeds_published=release is Release.V0_4)
+
+
+def _ran_pairs(options: Options) -> bool:
+    try:
+        e = options.parsed("pairs")
+    except ConfigError:
+        return False
+    return not options.names_graph(e) or rules.has_changing_family(e)
+
+
+def _ran_mean(options: Options) -> bool:
+    if any(names_transport_key(options.arguments, key) for key in ("patience", "on_loss")):
+        return False
+    has_key_of_method = (options.given - {"delay"}) & {*INSIDE_KEYS, "published"}
+    return not has_key_of_method and not options.names_graph(options.parsed("pairs"))
 
 
 def marks_of(choice: Choice) -> dict[str, bool]:
     return choice.former_marks or Release.CURRENT.marks
 
 
-def check_saved(choice: Choice, method: str | None, marks: dict[str, bool]) -> None:
-    """Raise OtherRelease if only other defaults select a saved method, and ConfigError if none do."""
-    candidates = [Release.CURRENT, Release.V0_12, Release.V0_9, Release.V0_4, Release.V0_2]
-    if marks["displacement"]:
-        candidates = [Release.V0_1]
-    elif method == "lt-admm-cc" and not marks["entry_gains"]:
-        candidates = [release for release in candidates if release <= Release.V0_9]
-    elif method == INNER:
-        candidates = [release for release in candidates if release.marks == marks]
-    if method in (None, choice.method_name) and any(release.marks == marks_of(choice) for release in candidates):
-        return
-    for release in candidates:
-        with logs.listening(mute=True):
+def check_saved(choice: Choice, method: str | None, marks: dict[str, bool], in_flight: list[Any] | None) -> None:
+    """Raise OtherRelease if other defaults fit a saved state better, and ConfigError if none select its method.
+
+    `in_flight` has its `keys_of_messages`. They tell the defaults apart if the script's call has changed since the save.
+    """
+    fitting: dict[Release, Choice] = {}
+    for release in _possible_releases(method, marks):
+        with suppress(DecentralError), logs.listening(mute=True):
             former = choose_as(release, choice.options, choice.experiment.graph.agents)
-        if method in (None, former.method_name):
-            raise OtherRelease(release)
-    raise ConfigError(
-        f'this state was saved with the method "{method}", but join has selected "{choice.method_name}": '
-        "call join with the same arguments as when the state was saved"
-    )
+            if method in (None, former.method_name):
+                fitting[release] = former
+    if not fitting:
+        raise ConfigError(
+            f'this state was saved with the method "{method}", but join has selected "{choice.method_name}": '
+            f'give algorithm="{method}", and the other arguments with which it was saved'
+        )
+    exact = [release for release, one in fitting.items() if keys_of_messages(one.experiment.algorithm) == in_flight]
+    release = exact[0] if exact else max(fitting)
+    if _runs_differently(fitting[release], choice):
+        raise OtherRelease(release)
+
+
+def _possible_releases(method: str | None, marks: dict[str, bool]) -> list[Release]:
+    """Return the releases whose defaults a state may have, the most likely first."""
+    if marks["displacement"]:
+        return [Release.V0_1]
+    early = [Release.V0_9, Release.V0_4, Release.V0_2]
+    if method == "lt-admm-cc" and not marks["entry_gains"]:
+        return early
+    if method == INNER and not marks["entry_gains"]:
+        return [release for release in early if release.marks == marks]
+    if method != INNER:
+        return [Release.CURRENT, Release.V0_20, Release.V0_19, *early]
+    if marks["one_default"]:
+        return [Release.CURRENT]
+    return [Release.V0_20, Release.CURRENT]
+
+
+def _runs_differently(first: Choice, second: Choice) -> bool:
+    def settings(choice: Choice) -> tuple[Any, ...]:
+        return choice.experiment.algorithm, choice.experiment.graph, marks_of(choice) | {"one_default": True}
+
+    return settings(first) != settings(second)
+
+
+def keys_of_messages(table: dict[str, Any]) -> list[Any] | None:
+    """Return the keys of [algorithm] that must not change, if a state holds messages that are received but not applied."""
+    is_inner = issubclass(algorithms.load(table["name"]), LTADMMCCInner)
+    if is_inner and (table.get("exchange") == "mean" or table["delay"] > 1):
+        return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
+    return None
 
 
 def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any:

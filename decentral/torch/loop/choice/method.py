@@ -1,6 +1,6 @@
 """The method and the graph of a training, with the defaults and the limits of the user's own loop."""
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,7 +12,7 @@ from decentral.experiment import Experiment
 from decentral.experiment.graphs import topologies
 from decentral.problems import nonsmooth
 from decentral.torch.loop.choice.options import Options
-from decentral.torch.loop.choice.rules import PARTS, RULES, Rule, explain
+from decentral.torch.loop.choice.rules import Selection, select
 from decentral.torch.loop.choice.traits import INSIDE_KEYS, EngineKind, Traits, traits_of
 
 log = logs.Logger(__name__, stderr=True)
@@ -66,14 +66,9 @@ class Choice:
         return self.has_parts and bool(self.experiment.algorithm["delay"])
 
 
-def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choice:
+def choose(options: Options, agents: int, select: Callable[[Options, int], Selection] = select) -> Choice:
     """Return the choice for this number of agents, or raise a DecentralError if the arguments are invalid."""
-    rule = next(rule for rule in rules if rule.applies(options))
-    if rule is PARTS and not options.hooked:
-        key = options.key_of_parts
-        raise ConfigError(f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)")
-    e = rule.experiment(options)
-    explain(rule, options, e)
+    e = select(options, agents).experiment(options)
     topology = traits_of(algorithms.load(e.algorithm["name"])).topology
     if topology and not options.names_graph(e):
         e = replace(e, graph=replace(e.graph, topology=topology))
@@ -114,23 +109,18 @@ def _refuse_unsupported(choice: Choice) -> None:
     if options.agent == "host" and not choice.is_inside:
         raise ConfigError(
             f'agent="host" needs a method that works inside your optimizer, but this training has "{choice.method_name}": '
-            'call join(model, optimizer, parts=8, agent="host")'
+            'call join(model, optimizer, agent="host")'
         )
 
 
 def _check_patience(choice: Choice) -> None:
-    options, e = choice.options, choice.experiment
+    e = choice.experiment
     if choice.traits.ignores_patience:
         log.warning(
             f'patience has no effect with "{choice.method_name}" under join, so each step waits for all neighbors. '
             'To skip slow ranks, call join(model, optimizer, algorithm="pairs", patience=...)'
         )
         return
-    if "parts" in options.given:
-        raise ConfigError(
-            "patience and parts exclude each other, because parts keep replicas that every message must reach. Leave "
-            "out patience for a narrow link. For slow ranks, call join(model, optimizer, patience=...) without parts"
-        )
     if not choice.is_elastic:
         raise ConfigError(
             f'patience = {e.transport.patience:g} needs the method "pairs" and an optimizer, but this training has '

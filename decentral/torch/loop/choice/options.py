@@ -5,6 +5,7 @@ from functools import cached_property
 from typing import Any
 
 from msgspec.structs import replace
+from torch import optim
 
 from decentral import logs
 from decentral.errors import ConfigError, nearest
@@ -16,6 +17,13 @@ from decentral.torch.loop.choice.traits import PARTS_KEYS
 DEFAULT_TIMEOUT = 600.0
 """The default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
 AGENTS = ("host", "rank")
+NORMALIZING = (optim.Adadelta, optim.Adafactor, optim.Adagrad, optim.Muon, optim.RMSprop, optim.Rprop)
+
+
+def normalizes_steps(optimizer: Any) -> bool:
+    """Return whether an optimizer is one of `NORMALIZING`, or has the `betas` of Adam and its relatives."""
+    groups = getattr(optimizer, "param_groups", ())
+    return isinstance(optimizer, NORMALIZING) or all("betas" in group for group in groups)
 
 
 def names_transport_key(arguments: dict[str, Any], key: str) -> bool:
@@ -46,6 +54,7 @@ class Options:
         keys: The configuration keys that were passed as keyword arguments.
         is_sgd: Whether the optimizer is SGD, for which LT-ADMM-CC has other defaults.
         averages_gradients: Whether `join` must average them within a host, because neither DDP nor FSDP does.
+        normalizes_steps: Whether the optimizer is known to divide its steps by the size of the gradients, as Adam does.
     """
 
     has_optimizer: bool
@@ -57,6 +66,7 @@ class Options:
     is_sgd: bool = False
     agent: str | None = None
     averages_gradients: bool = False
+    normalizes_steps: bool = True
 
     def __post_init__(self) -> None:
         checked_interval(1 if self.every is None else self.every, self.has_optimizer)
@@ -82,14 +92,6 @@ class Options:
             return read(self.config)
         return self.keys
 
-    def _refuse_misspelled_parts(self) -> None:
-        """`configure` cannot suggest the `PARTS_KEYS`, because the default methods lack them."""
-        if self.named_method is not None:
-            return
-        for key in self.keys.keys() - PARTS_KEYS:
-            if guess := nearest(key, sorted(PARTS_KEYS), cutoff=0.8):
-                raise ConfigError(f'unknown key "{key}"{guess}')
-
     def parsed(self, default: str, method: dict[str, Any] | None = None) -> Experiment:
         """Return the configuration from the file or the keyword arguments of `join`.
 
@@ -104,7 +106,6 @@ class Options:
             with logs.listening(mute=True):  # `arguments` has warned of the file, and no key is really dropped.
                 e = load(self.config, list(overrides.items()))
         else:
-            self._refuse_misspelled_parts()
             e = configure(**{"algorithm": default, **self.keys, **overrides})
         if names_transport_key(arguments, "timeout"):
             return e

@@ -1,4 +1,4 @@
-"""The table that selects a method for the arguments of `join`."""
+"""Selects the method for the arguments of `join`."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
@@ -7,54 +7,155 @@ from typing import Any
 from decentral import algorithms, logs
 from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
-from decentral.algorithms.replicas import suits
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, GraphError
 from decentral.experiment import Experiment
 from decentral.experiment.graphs import topologies
-from decentral.torch.loop.choice.options import Options, names_transport_key
-from decentral.torch.loop.choice.traits import INNER, INSIDE_KEYS, LEAD_KEYS
+from decentral.torch.loop.choice.options import Options
+from decentral.torch.loop.choice.traits import INNER, INSIDE_KEYS
 
 log = logs.Logger(__name__, stderr=True)
 
+DELAYED: dict[str, Any] = {"delay": True, "compressor": "eden:2"}
+"""The defaults under an optimizer that normalizes its steps, which bounds the effect of a late or coarse correction."""
+PROMPT: dict[str, Any] = {"delay": False, "compressor": "eden:4"}
+"""The defaults under any other. With `DELAYED`, SGD diverges at about half of the learning rate that all-reduce allows."""
+MEAN = {"exchange": "mean"}
+SHARED_KEYS = {"weights", "scale"}
+"""Some methods have these keys, and so has another table."""
+
 
 @dataclass(frozen=True)
-class Rule:
-    """If the arguments meet a condition, they get this method, and these values for the keys that they lack."""
+class Selection:
+    """A method, and the values of the keys that the call lacks. Without such values, a name in the call has priority."""
 
-    applies: Callable[[Options], bool]
     method: str
     defaults: dict[str, Any] = field(default_factory=dict)
 
     def experiment(self, options: Options) -> Experiment:
-        if self.defaults:
+        if self.defaults or options.named_method is None:
             return options.parsed(self.method, {"name": self.method, **options.not_given(self.defaults)})
-        try:
-            return options.parsed(self.method)
-        except ConfigError:
-            lacking = options.given & INSIDE_KEYS & _keys_of(INNER) - _keys_of(self.method)
-            if not lacking or is_named_or_unhooked(options):
-                raise
-            raise ConfigError(
-                f'{min(lacking)} is given, but the other arguments select "{self.method}", which does not have it. '
-                "LT-ADMM-CC has it: add parts=1, or more parts for a narrow link"
-            ) from None
+        return options.parsed(self.method)
 
 
-def _keys_of(method: str) -> set[str]:
+AS_NAMED = Selection("lead")
+IN_OPTIMIZER = Selection(INNER, {"compressor": {"name": "identity"}})
+PAIRS = Selection("pairs")
+
+
+def select(options: Options, agents: int) -> Selection:
+    """Return the method of a new training, or raise ConfigError if the call must name one."""
+    if options.named_method is not None:
+        return _named(options)
+    if options.hooked:
+        return _default(options, agents)
+    if key := options.key_of_parts:
+        raise ConfigError(f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)")
+    if options.has_optimizer:
+        raise ConfigError(
+            "LT-ADMM-CC needs an optimizer with PyTorch's step hooks, and this one has none: derive it from "
+            'torch.optim.Optimizer. Or give algorithm="lead", and call peers.step() after each optimizer.step()'
+        )
+    return AS_NAMED
+
+
+def _default(options: Options, agents: int) -> Selection:
+    for key in sorted(options.given & {"step_size", "estimator"}):
+        raise _needs_other_method(key, "lead")
+    defaults = DELAYED if options.normalizes_steps else PROMPT
+    if "outer_momentum" in options.given:  # Only the mean has it.
+        defaults = defaults | MEAN
+    try:
+        e = Selection(INNER, defaults).experiment(options)
+    except ConfigError:
+        _refuse_keys_of_others(options)
+        raise
+    if e.transport.patience:
+        return _pairs(options, "patience")
+    if options.names_graph(e) and _is_time_varying(e, agents):
+        return _pairs(options, "a time-varying graph")
+    if "compressor" in options.given:
+        _check_compressor(options, e)
+    if options.names_graph(e):
+        return Selection(INNER, defaults)
+    return Selection(INNER, defaults | MEAN)
+
+
+def keys_of(method: str) -> set[str]:
     return {key.name for key in fields(algorithms.load(method))}
 
 
-def has_parts_but_no_name(options: Options) -> bool:
-    return bool(options.key_of_parts) and options.named_method is None
+def _refuse_keys_of_others(options: Options) -> None:
+    for key in sorted(options.given - keys_of(INNER) - SHARED_KEYS):
+        for method in ("lead", *algorithms.NAMES):
+            if key in keys_of(method):
+                raise _needs_other_method(key, method) from None
+
+
+def _needs_other_method(key: str, method: str) -> ConfigError:
+    return ConfigError(
+        f"LT-ADMM-CC in your optimizer does not take the key {key}: leave it out, or name a method that does, such as "
+        f'algorithm="{method}"'
+    )
+
+
+def _check_compressor(options: Options, e: Experiment) -> None:
+    if e.algorithm["compressor"]["name"] == "auto" or LTADMMCCInner.takes(e.method()[0].compressor):
+        return
+    instead = 'For any compressor, give algorithm="lead"'
+    if options.key_of_parts:
+        instead = f'To try this one in spite of that, give algorithm="{INNER}"'
+    raise ConfigError(
+        f"LT-ADMM-CC in your optimizer may diverge with this compressor ({e.algorithm['compressor']['name']}): give "
+        f'"eden", "identity", or "quantize" with norm "inf" and at least 4 bits. {instead}'
+    )
+
+
+def _is_time_varying(e: Experiment, agents: int) -> bool:
+    table = e.graph
+    if has_changing_family(e):
+        return True
+    try:
+        graph = topologies.build(table.topology, table.agents or agents, table.seed or e.seed, **table.params)
+    except GraphError:  # One rank needs no graph, and several report the error when they connect.
+        return False
+    return graph.changes is not None
+
+
+def has_changing_family(e: Experiment) -> bool:
+    family = e.graph.topology.partition(":")[0]
+    return family in topologies.CHANGING or bool(topologies.base_of(family))
+
+
+def _pairs(options: Options, cause: str) -> Selection:
+    for key in sorted(options.given & INSIDE_KEYS - keys_of("pairs")):
+        raise ConfigError(
+            f'{cause} needs algorithm="pairs", which does not have the key {key}: leave out one of the two'
+        )
+    log.info(
+        f'{cause} selects algorithm="pairs" in place of LT-ADMM-CC. It trains badly the weights that only some ranks '
+        "use, such as embeddings"
+    )
+    return PAIRS
+
+
+# --- a call that names its method ---
+
+
+def _named(options: Options) -> Selection:
+    if fits_in_optimizer(options):
+        return IN_OPTIMIZER
+    if options.hooked and not options.given & {"form", "published"}:
+        _explain_form(options)
+    return AS_NAMED
 
 
 def has_inner_keys(options: Options) -> bool:
-    return bool(options.given & INSIDE_KEYS - _keys_of("lt-admm-cc") - {"name"})
+    return bool(options.given & INSIDE_KEYS - keys_of("lt-admm-cc") - {"name"})
 
 
 def _paper_keys(options: Options, heeds_published: bool = True) -> list[str]:
     """Return the given keys that need one of the paper's forms of LT-ADMM-CC."""
-    keys = sorted(options.given & _keys_of("lt-admm-cc") - INSIDE_KEYS)
+    keys = sorted(options.given & keys_of("lt-admm-cc") - INSIDE_KEYS)
     if "estimator" in options.given and not has_inner_keys(options):
         keys.append("estimator")
     if heeds_published and options.arguments.get("published"):
@@ -71,70 +172,15 @@ def fits_in_optimizer(
     return has_inner_keys(options) or takes(IN_OPTIMIZER.experiment(options).method()[0].compressor)
 
 
-def is_named_or_unhooked(options: Options) -> bool:
-    return bool(options.config or options.given & {"algorithm", "name"}) or not options.hooked
-
-
-def fits_pairs(options: Options) -> bool:
-    """It takes neither a static graph nor keys such as a compressor."""
-    if options.given & LEAD_KEYS:
-        return False
-    try:
-        e = options.parsed("pairs")
-        family = e.graph.topology.partition(":")[0]
-        return not options.names_graph(e) or family in topologies.CHANGING or bool(topologies.base_of(family))
-    except ConfigError:
-        return False
-
-
-def fits_mean(options: Options) -> bool:
-    """Return whether the call has no graph, no `patience` or `on_loss`, and no key of a method other than `delay`."""
-    if any(names_transport_key(options.arguments, key) for key in ("patience", "on_loss")):
-        return False
-    if (options.given - {"delay"}) & {*INSIDE_KEYS, "published"}:
-        return False
-    return fits_pairs(options) and not options.names_graph(options.parsed("pairs"))
-
-
-def fits_primal_dual(options: Options) -> bool:
-    return not options.given & LEAD_KEYS and suits(PRIMAL_DUAL.experiment(options).method()[0].compressor)
-
-
-def always(options: Options) -> bool:
-    return True
-
-
-PARTS = Rule(has_parts_but_no_name, INNER, {"delay": True, "compressor": "eden:2"})
-IN_OPTIMIZER = Rule(fits_in_optimizer, INNER, {"compressor": {"name": "identity"}})
-NAMED = Rule(is_named_or_unhooked, "lead")  # The user's name replaces this one.
-MEAN = Rule(fits_mean, INNER, PARTS.defaults | {"exchange": "mean"})
-PAIRS = Rule(fits_pairs, "pairs")
-PRIMAL_DUAL = Rule(fits_primal_dual, "primal-dual")
-LEAD = Rule(always, "lead")
-RULES = (PARTS, IN_OPTIMIZER, NAMED, MEAN, PAIRS, PRIMAL_DUAL, LEAD)
-"""The first rule that applies decides. Saved states fall back on the tables of `releases`, so add a rule only here."""
-
-
-def explain(rule: Rule, options: Options, e: Experiment) -> None:
-    """Tell the user of a choice that may surprise."""
-    kind = algorithms.load(e.algorithm["name"])
-    is_variant = issubclass(kind, LTADMMCC) and kind is not LTADMMCC
-    if is_variant and options.hooked and not options.given & {"form", "published"}:
-        log.warning(
-            f"{kind.label} runs form {e.algorithm['form']} on the optimizer's displacement, whereas the name "
-            '"lt-admm-cc" selects LT-ADMM-CC in your optimizer. To compare the two, give both the key form'
-        )
-    if rule is PARTS:
-        added = "".join(f", {key}={value!r}" for key, value in options.not_given(rule.defaults).items())
-        log.info(f"{options.key_of_parts} selects LT-ADMM-CC in your optimizer: algorithm={INNER!r}{added}")
-    is_paper_form = rule is NAMED and options.hooked and options.named_method == "lt-admm-cc"
-    if is_paper_form and not options.given & {"form", "published"}:
+def _explain_form(options: Options) -> None:
+    """Say that LT-ADMM-CC runs in one of the paper's forms, and not in the optimizer."""
+    table = AS_NAMED.experiment(options).algorithm
+    kind = algorithms.load(table["name"])
+    if options.named_method == "lt-admm-cc":
         reasons = _paper_keys(options) or ["this compressor"]
         log.info(f"with {reasons[0]}, \"lt-admm-cc\" runs the paper's method on the optimizer's displacement")
-    if rule is LEAD:
-        why = "primal-dual needs a quantizer with about 4 bits or more, and fails with this compressor"
-        if options.given & LEAD_KEYS:
-            why = f"{min(options.given & LEAD_KEYS)} is a key of LEAD"
+    elif issubclass(kind, LTADMMCC) and kind is not LTADMMCC:
         log.warning(
-            f"{why}, so LEAD is used on the optimizer's displacement. It takes more memory, and its loss is higher than DDP's"
+            f"{kind.label} runs form {table['form']} on the optimizer's displacement, whereas the name "
+            '"lt-admm-cc" selects LT-ADMM-CC in your optimizer. To compare the two, give both the key form'
         )

@@ -9,12 +9,9 @@ from decentral.algorithms.family import built_in_recursion
 
 INNER = "lt-admm-cc-inner"
 PARTS_KEYS = ("parts", "exchange")
-"""Without the name of a method, these keys select `INNER`."""
 INSIDE_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "penalty", "delay", "gains"}
 INSIDE_KEYS |= {"outer_momentum", *PARTS_KEYS}
 """A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
-LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
-"""Without the name of a method, these keys select LEAD."""
 
 
 class EngineKind(Enum):

@@ -3,7 +3,7 @@
 `Peers.state_dict` returns the state of one rank, with these keys:
 
     format, version, steps, ranks
-    method                  its name. `Release.marks` has three further keys, which tell its defaults
+    method                  its name. `Release.marks` has four further keys, which tell its defaults
     parameters              the parameters that are exchanged with other ranks, by name
     requires_grad           the flags of the parameters that were frozen or unfrozen after `join`
     copies, found           the optimizers' copies of the weights; see `WeightCopies`
@@ -39,7 +39,6 @@ from typing import Any
 
 import torch
 
-from decentral import algorithms
 from decentral.errors import ConfigError, DivergedError
 from decentral.storage import formats
 from decentral.torch import sharding, tensors
@@ -89,7 +88,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "rewritten": training.reloads.rewritten,
         "history": asdict(training.reloads.history),
         "engine": None,
-        "in_flight": _keys_of_messages(training),
+        "in_flight": releases.keys_of_messages(training.team.experiment.algorithm),
         "division": _division(training),
         **training.clipping.state_dict(),
         "before_load": training.reloads.before and asdict(training.reloads.before),
@@ -102,15 +101,6 @@ def state_of(training: Training) -> dict[str, Any]:
         state["shadow"] = training.shadow.state_dict()
         state["rates"] = asdict(training.learning_rates.rates)
     return state
-
-
-def _keys_of_messages(training: Training) -> list[Any] | None:
-    """Return the keys that must not change, if the state holds messages that are received but not applied."""
-    table = training.team.experiment.algorithm
-    is_inner = issubclass(algorithms.load(table["name"]), algorithms.LTADMMCCInner)
-    if is_inner and (table.get("exchange") == "mean" or table["delay"] > 1):
-        return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
-    return None
 
 
 def _division(training: Training) -> list[int] | None:
@@ -154,7 +144,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
     training.mark_weights()
     if state.get("ranks", ranks.size) != ranks.size:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
-    elif state.get("in_flight") != _keys_of_messages(training):
+    elif state.get("in_flight") != releases.keys_of_messages(training.team.experiment.algorithm):
         obstacle = "with other values of exchange, parts, delay, compressor or gains"
     elif not _has_own_share(training, state):
         obstacle = "with other parts, or another number of ranks in an agent"
@@ -185,15 +175,15 @@ def check_method(training: Training, state: dict[str, Any]) -> None:
     ConfigError for any other mismatch.
     """
     own_marks = {mark: bool(state.get(mark)) for mark in releases.marks_of(training.choice)}
-    every = training.ranks.all_gather((state["steps"], state.get("method"), own_marks))
-    steps, method, _ = every[0]
-    for rank, (its_steps, its_method, _) in enumerate(every):
+    every = training.ranks.all_gather((state["steps"], state.get("method"), own_marks, state.get("in_flight")))
+    steps, method, _, in_flight = every[0]
+    for rank, (its_steps, its_method, _, _) in enumerate(every):
         if (its_steps, its_method) != (steps, method):
             raise ConfigError(
                 f"rank {rank} loads a state from step {its_steps}, but rank 0 from step {steps}: load states from the same step"
             )
-    marks = {mark: all(its_marks[mark] for _, _, its_marks in every) for mark in own_marks}
-    releases.check_saved(training.choice, method, marks)
+    marks = {mark: all(its_marks[mark] for _, _, its_marks, _ in every) for mark in own_marks}
+    releases.check_saved(training.choice, method, marks, in_flight)
 
 
 def _load_parameters(training: Training, state: dict[str, Any]) -> None:
