@@ -11,7 +11,7 @@ from typing import Any
 from decentral._version import __version__
 from decentral.errors import FormatError
 
-FORMATS = {"run folder": 1, "checkpoint": 1, "study": 1, "tuning journal": 1, "training state": 4}
+FORMATS = {"run folder": 1, "checkpoint": 1, "study": 1, "tuning journal": 1, "training state": 5}
 """The newest format of each kind. All older ones can be read."""
 UNNAMED = "0.1.0"
 """The version of a file that names none."""

@@ -78,6 +78,8 @@ class Joined:
     def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, settings: Settings) -> None:
         self.module = model
         keys = {key: settings[key] for key in JOIN_KEYS if key in settings} or {"algorithm": "pairs"}
+        if "algorithm" not in keys:
+            keys.setdefault("exchange", "neighbors")  # as in a Task
         peers = decentral.torch.join(model, optimizer, **keys)
         self.mean_model = partial(peers.average, stale=True)
         self.save = peers.save

@@ -64,7 +64,7 @@ def train(comm: Any, variant: str, trouble: Trouble, text: Any, steps: int) -> l
     if variant == "DDP":
         forward, peers = torch.nn.parallel.DistributedDataParallel(model), None
     else:
-        peers = join(model, optimizer, patience=0 if variant == "join" else 1.5)
+        peers = join(model, optimizer, algorithm="pairs", patience=0 if variant == "join" else 1.5)
 
     copies = []
     comm.Barrier()

@@ -24,7 +24,7 @@ import numpy as np
 from decentral import data
 from decentral.launcher import launched
 
-MAIN_METHOD = {"join, parts=1": {"parts": 1}, "join, parts=8": {"parts": 8}}
+MAIN_METHOD = {"join, parts=1": {"graph": "ring", "parts": 1}, "join, parts=8": {"graph": "ring", "parts": 8}}
 VARIANTS = (
     "DDP",
     "DDP, fp16",

@@ -237,7 +237,7 @@ def variants():
             exchange, fit(ModelCheckpoint(exchange, "{epoch}", save_top_k=-1), strategy=first, gradient_clip_val=1.0)
         )
         record(f"{exchange}_resumed", fit(ckpt_path=f"{exchange}/epoch=0.ckpt", strategy=second, gradient_clip_val=1.0))
-    record("overlap", fit(strategy=DecentralStrategy(graph="ring", overlap=True)))
+    record("overlap", fit(strategy=DecentralStrategy(algorithm="primal-dual", overlap=True)))
     saving = LambdaCallback(on_validation_epoch_end=lambda trainer, _: trainer.save_checkpoint("inside/model.ckpt"))
     record("saved_inside", fit(saving))
     record("swapped", fit(LambdaCallback(on_validation_start=negate, on_validation_end=negate)))

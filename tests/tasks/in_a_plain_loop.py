@@ -20,7 +20,7 @@ def final_loss(make_case, seed):
     optimizer = torch.optim.AdamW(case.model.parameters(), case.step_size, betas=(0.9, 0.95), fused=True)
     factor = Schedule(warm_up="4%", cosine="100%").in_rounds(case.rounds).at
     schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, factor)
-    peers = decentral.torch.join(case.model, optimizer, parts=1, seed=seed)
+    peers = decentral.torch.join(case.model, optimizer, graph="ring", seed=seed)
     for _ in range(case.rounds):
         chosen = torch.randint(TRAIN, (launched(), case.batch))[peers.rank]
         optimizer.zero_grad()

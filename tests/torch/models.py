@@ -63,6 +63,11 @@ def duals(peers):
 
 
 def joined(model, optimizer=torch.optim.AdamW, lr=0.01, **keys):
-    """The optimizer and the peers of a model, on a path, whose mixing has momentum from three ranks on."""
+    """The optimizer and the peers of a model on a path. Unless the keys say otherwise, the method is primal-dual.
+
+    Its mixing has momentum on a path from three ranks on.
+    """
     optimizer = optimizer(model.parameters(), lr=lr)
+    if not keys.keys() & {"parts", "exchange"}:
+        keys = {"algorithm": "primal-dual", **keys}
     return optimizer, decentral.torch.join(model, optimizer, **{"graph": "path", **keys})

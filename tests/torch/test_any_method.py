@@ -280,7 +280,8 @@ def test_an_optimizer_makes_the_steps(every: int) -> None:
 def test_messages_are_of_what_an_optimizer_has_changed(rank: int) -> None:
     """Few bits an entry do not harm a model that was trained before."""
     model = model_of()
-    peers = decentral.torch.join(model, torch.optim.SGD(model.parameters(), lr=0.0), compressor="quantize:2")
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.0)
+    peers = decentral.torch.join(model, optimizer, algorithm="lead", compressor="quantize:2")
     before = row(model).copy()
     for step in range(3):
         pull(model, rank, step)

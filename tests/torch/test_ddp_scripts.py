@@ -14,7 +14,7 @@ pytestmark = pytest.mark.mpi
 clip_grad_norm_ = nn.utils.clip_grad_norm_  # A script may import it before join.
 METHODS = {
     "pairs": {"algorithm": "pairs"},
-    "elastic pairs": {"on_loss": "continue"},
+    "elastic pairs": {"algorithm": "pairs", "on_loss": "continue"},
     "primal-dual": {"algorithm": "primal-dual"},
     "parts": {"algorithm": "lt-admm-cc-inner", "compressor": "eden:4", "parts": 2, "delay": True},
     "mean": {"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "exchange": "mean", "parts": 2, "delay": 2},

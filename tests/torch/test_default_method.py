@@ -367,43 +367,11 @@ def test_every_counts_optimizer_steps(name):
     assert exchanges == 4
 
 
-@pytest.mark.parametrize(
-    ("keys", "method", "warning"),
-    [
-        ({}, "lt-admm-cc-inner", ""),
-        ({"every": 2, "delay": False, "timeout": 9, "seed": 3, "agent": "rank"}, "lt-admm-cc-inner", ""),
-        ({"patience": 0}, "pairs", ""),
-        ({"transport": {"on_loss": "continue"}}, "pairs", ""),
-        ({"dual_step": 0.1}, "pairs", ""),
-        ({"every": 2, "delay": True, "on_loss": "continue", "seed": 3}, "pairs", ""),
-        ({"patience": 1.5}, "pairs", ""),
-        ({"graph": "one-peer"}, "pairs", ""),
-        ({"graph": "ring", "algorithm": "pairs"}, "pairs", ""),
-        ({"graph": "ring"}, "primal-dual", ""),
-        ({"weights": "lazy"}, "primal-dual", ""),
-        ({"mixing_momentum": 0.1}, "primal-dual", ""),
-        ({"compressor": "quantize:8"}, "primal-dual", ""),
-        ({"compressor": "quantize:2"}, "lead", "fails with this compressor"),
-        ({"compressor": {"name": "top-k", "fraction": 0.1}}, "lead", "fails with this compressor"),
-        ({"mixing_step": 0.5}, "lead", "mixing_step is a key of LEAD"),
-        ({"algorithm": "lead"}, "lead", ""),
-        ({"algorithm": "lt-admm-cc"}, "lt-admm-cc-inner", ""),
-        ({"algorithm": "lt-admm-cc", "compressor": "eden:2"}, "lt-admm-cc-inner", ""),
-        ({"algorithm": "lt-admm-cc", "form": "A"}, "lt-admm-cc", ""),
-    ],
-)
-def test_the_choice_of_the_method(keys, method, warning, capfd):
-    model = seeded()
-    with decentral.torch.join(model, torch.optim.AdamW(model.parameters()), **keys) as peers:
-        assert peers.state_dict()["method"] == method
-    assert warning in (err := capfd.readouterr().err) and bool(err) == bool(warning)
-
-
 @pytest.mark.mpi
 def test_a_bare_call_has_the_bits_of_the_mean():
     """Clipping shows whether the ranks wait for each other's norms."""
     ends = []
-    for keys in {}, {"exchange": "mean"}:
+    for keys in {}, {"algorithm": "lt-admm-cc-inner", "exchange": "mean", "delay": True, "compressor": "eden:2"}:
         model = seeded()
         optimizer = ADAMW(model.parameters())
         with decentral.torch.join(model, optimizer, **keys):

@@ -32,7 +32,7 @@ class Run:  # the optimum of a rank is 10 times its number
             self.optimizer = torch.optim.Adam(self.model.parameters(), lr=0.3, betas=(0.5, 0.9))
         else:
             self.optimizer = torch.optim.SGD(self.model.parameters(), lr=0.05, momentum=0.5)
-        self.peers = decentral.torch.join(self.model, self.optimizer, **keys)
+        self.peers = decentral.torch.join(self.model, self.optimizer, **{"algorithm": "pairs"} | keys)
 
     def step(self, seconds=0.0):
         time.sleep(seconds)

@@ -1,5 +1,6 @@
 """What `close` leaves after edits on some ranks and after unequal numbers of steps, and what it says."""
 
+from contextlib import nullcontext
 from copy import deepcopy
 
 import pytest
@@ -90,7 +91,7 @@ def test_stale_weights_do_not_count(steps, is_stale, capfd):
     optimizer, peers = joined(model)
     train(model, optimizer, 30 if RANK else steps)
     own = row(model).numpy()
-    peers.close()
+    peers.close(allow_uneven=True)
     counted = Ranks.start().all_gather(own)[is_stale:]
     assert row(model).numpy() == pytest.approx(sum(counted) / len(counted), abs=1e-6)
     assert not warnings(capfd)
@@ -144,17 +145,63 @@ def pull_toward_own_optimum(steps, keys, clips=False):
     return row(model).numpy()
 
 
-@pytest.mark.parametrize(
-    ("keys", "steps", "longest_wait"),
-    [({"exchange": "mean"}, 60, 60), ({"algorithm": "pairs"}, 160, 40), ({"algorithm": "pairs"}, 80, 32)],
-    ids=str,
-)
-def test_a_rank_with_fewer_batches_is_remembered_or_refused(keys, steps, longest_wait, capfd):
-    weights = pull_toward_own_optimum(steps + longest_wait * (RANK > 0), keys)
+@pytest.mark.parametrize("keys", [{}, {"graph": "ring"}, {"algorithm": "pairs"}, {"algorithm": "primal-dual"}], ids=str)
+def test_a_rank_with_fewer_batches_is_remembered_or_refused(keys, capfd):
+    weights = pull_toward_own_optimum(200 if RANK else 160, keys)
     assert weights == pytest.approx((RANKS - 1) / 2, abs=0.05)
     assert not warnings(capfd)
-    with pytest.raises(ConfigError, match=f"after {steps} of its own"):  # The news takes a few steps to reach all.
-        pull_toward_own_optimum(steps + (longest_wait + RANKS + 4) * (RANK > 0), keys)
+    with pytest.raises(ConfigError, match="after 160 of its own"):
+        pull_toward_own_optimum(201 if RANK else 160, keys)
+
+
+def train_epochs(epochs, steps, optimizers=1, **keys):
+    """Rank 0 makes `steps[0]` steps in each epoch, and the others `steps[1]`. Return the model and its open training."""
+    model = nn.ParameterList([torch.zeros(256) for _ in range(optimizers)])
+    stepping = [torch.optim.SGD([p], 0.1) for p in model]
+    peers = decentral.torch.join(model, stepping[0], timeout=30, **keys)
+    for _ in range(epochs):
+        for _ in range(steps[RANK > 0]):
+            for p, optimizer in zip(model, stepping, strict=True):
+                p.grad = p.detach() - RANK
+                optimizer.step()
+        peers.mean(0)
+    return model, peers
+
+
+@pytest.mark.parametrize(("own", "allowed", "optimizers"), [(40, 32, 1), (160, 40, 1), (160, 40, 2)])
+def test_a_rank_may_wait_for_a_quarter_of_its_steps_and_at_least_32(own, allowed, optimizers):
+    train_epochs(1, (own, own + allowed), optimizers)[1].close(allow_uneven=True)
+    with pytest.raises(ConfigError, match=f"has waited .* after {own} of its own"):  # The news takes a few steps.
+        train_epochs(1, (own, own + allowed + RANKS + 4), optimizers)
+
+
+@pytest.mark.parametrize(
+    ("epochs", "steps", "is_refused"),
+    [
+        (1, (4, 12), False),
+        (1, (4, 13), True),
+        (1, (40, 50), False),
+        (1, (40, 51), True),
+        (3, (16, 28), False),
+        (3, (15, 27), True),
+        (30, (4, 10), False),
+    ],
+)
+def test_close_refuses_a_long_last_gap_once_the_mean_is_in_place(epochs, steps, is_refused):
+    model, peers = train_epochs(epochs, steps)
+    said = f"rank 0 has missed the last {steps[1] - steps[0]} steps of the others, after {epochs * steps[0]} of its own"
+    with pytest.raises(ConfigError, match=said) if is_refused else nullcontext():
+        peers.close()
+    assert spread(model) < 1e-12 and row(model).mean() > 0.1
+    peers.close()
+
+
+def test_a_resumed_training_remembers_the_gaps(shared):
+    train_epochs(3, (15, 27))[1].save(shared)
+    _, peers = train_epochs(0, ())
+    peers.resume(shared)
+    with pytest.raises(ConfigError, match="after 45 of its own"):
+        peers.close(average=False)
 
 
 def test_ranks_that_wait_for_the_norm_in_each_step_are_refused_too():
@@ -162,10 +209,11 @@ def test_ranks_that_wait_for_the_norm_in_each_step_are_refused_too():
         pull_toward_own_optimum(60 if RANK else 5, {"algorithm": "pairs"}, clips=True)
 
 
-@pytest.mark.parametrize(("steps", "is_left_out"), [(25, False), (60, True)])
-def test_ranks_that_may_continue_alone_say_when_they_leave_one_out(steps, is_left_out, capfd):
+@pytest.mark.parametrize(("steps", "said"), [(10, ""), (25, "has forgotten some of its"), (60, "would forget its")])
+def test_ranks_that_may_continue_alone_say_when_they_leave_one_out(steps, said, capfd):
     pull_toward_own_optimum(steps if RANK else 5, {"algorithm": "pairs", "on_loss": "continue"})
-    assert capfd.readouterr().err.count("would forget its data") == (is_left_out and RANK == 0)
+    lines = [line for line in warnings(capfd) if "allow_uneven" in line]
+    assert [said in line for line in lines] == [True] * (bool(said) and RANK == 0)
 
 
 @pytest.mark.parametrize("end", ENDINGS)

@@ -206,7 +206,9 @@ show(first=first, start=start, momentum=momentum, end=model.weight.item(), saved
     assert sorted(path.name for path in Path("state").iterdir()) == ["104-2-0of2.pt", "104-2-1of2.pt"]
 
 
-@pytest.mark.parametrize(("keys", "logged"), [("", False), ("algorithm='lead', ", True)])
+@pytest.mark.parametrize(
+    ("keys", "logged"), [("", False), ("algorithm='pairs', ", False), ("algorithm='lead', ", True)]
+)
 @pytest.mark.warm
 def test_the_others_go_on_when_ranks_die(keys, logged):
     """Ranks 0 and 2 of 4 die, and the others reach their own optimum. launch/mpirun.sh finds on_loss in the script."""
@@ -277,8 +279,8 @@ alone = peak()
 def test_the_memory_of_pairs_of_a_common_model_and_of_primal_dual():
     """The growth of the peak resident memory when `join` is added to a training, and its estimate. The star has degrees 1 and 2."""
     script = """
-pairs = {"algorithm": "pairs"}
-for keys in pairs, pairs | {"delay": True}, {"parts": 8, "exchange": "mean"}, {"graph": "star"}:  # by ascending memory
+pairs = {"algorithm": "pairs"}  # The calls are ordered by their memory.
+for keys in pairs, pairs | {"delay": True}, {"parts": 8, "exchange": "mean"}, {"algorithm": "primal-dual", "graph": "star"}:
     with decentral.torch.join(model, optimizer, **keys) as peers:
         if "exchange" in keys:
             show(least=2, limit=3.5, copies=(peak(10) - alone) / copy)

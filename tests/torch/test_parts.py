@@ -75,15 +75,15 @@ def method_of(optimizer=ADAMW, **keys):
 
 
 @pytest.mark.core
-def test_parts_alone_selects_the_recipe_and_says_so(capfd):
+def test_parts_alone_keep_the_other_defaults():
     method = method_of(parts=8)
     assert (method.name, method.parts, method.delay, method.gains) == ("lt-admm-cc-inner", 8, True, "entry")
     assert (method.compressor.name, method.compressor.bits) == ("eden", 2)
-    assert "delay=True, compressor='eden:2'" in capfd.readouterr().err
+    assert method.exchange == "mean"
 
 
 def test_given_keys_replace_those_of_the_recipe():
-    method = method_of(parts=2, delay=False, compressor="eden:3", mixing_step=0.4)
+    method = method_of(parts=2, graph="ring", delay=False, compressor="eden:3", mixing_step=0.4)
     assert (method.delay, method.compressor.bits, method.mixing_step) == (False, 3, 0.4)
 
 
@@ -121,7 +121,7 @@ def test_a_key_of_the_papers_forms_says_that_it_selects_them(capfd):
 @pytest.mark.parametrize(
     ("keys", "said"),
     [
-        ({"parts": 2, "patience": 1.5}, r"patience=\.\.\.\) without parts"),
+        ({"parts": 2, "patience": 1.5}, "does not have the key parts"),
         ({"parts": 100}, "give at most 9"),
         ({"parts": 0}, "at least 1"),
         ({"algorithm": "lt-admm-cc-inner:parts=8"}, "give the parameters in a table"),
@@ -202,7 +202,9 @@ def error_on_unequal_losses(make, dtype=torch.float32, rates=None, **keys):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize(("name", "keys"), covering(list(OTHERS)[: repetitions(5, 8)], [MEAN, {}]), ids=str)
+@pytest.mark.parametrize(
+    ("name", "keys"), covering(list(OTHERS)[: repetitions(5, 8)], [MEAN, {"graph": "ring"}]), ids=str
+)
 def test_any_optimizer_reaches_the_optimum_of_all_data(name, keys):
     """The last three repeat the rules of the others."""
     assert error_on_unequal_losses(OTHERS[name], **keys) < 0.03

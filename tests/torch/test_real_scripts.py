@@ -8,7 +8,6 @@ from unittest import mock
 
 import pytest
 
-from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.transport.watchdog import watch
 from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, torch, train
@@ -200,10 +199,7 @@ def test_an_optimizer_does_not_diverge_in_silence(defaults, keys, is_corrected, 
     assert ("Growing finds its own step size, and is not corrected" in text) != is_corrected
 
 
-def test_keys_that_do_not_fit_the_method_are_named(capfd):
-    for keys in {"delay": True, "compressor": "eden:2"}, {"outer_momentum": 0.5}:
-        with pytest.raises(ConfigError, match=f"{next(iter(keys))} is given.* add parts=1"):
-            joined(seeded(), **keys)
+def test_patience_without_an_effect_draws_a_warning(capfd):
     joined(seeded(), algorithm="d-psgd", patience=1.5)[1].close()
     assert 'patience has no effect with "d-psgd"' in said(capfd)
 

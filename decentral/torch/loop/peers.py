@@ -148,7 +148,8 @@ class Peers:
     A method that is marked COLLECTIVE must be called on all ranks. A rank that calls it after fewer steps than the
     others waits for them, and its weights do not change meanwhile. So the ranks' data sets may differ somewhat in
     length. If it would wait so long that the model forgets its data, all ranks get a ConfigError, unless `allow_uneven`
-    was given. The others get it in their step. The training stays open, so it can still be saved.
+    was given. The others get it in their step. The training stays open, so it can still be saved. `close` checks
+    the last gap more strictly.
     """
 
     def __init__(self, training: Training):
@@ -163,7 +164,10 @@ class Peers:
 
     @property
     def every(self) -> int:
-        """Return the number of optimizer steps between two exchanges. To change it, set it on all ranks at the same step."""
+        """Return the number of optimizer steps between two exchanges. To change it, set it on all ranks at the same step.
+
+        A checkpoint holds a changed value, and `resume` restores it.
+        """
         return self._training.every
 
     @every.setter
@@ -538,6 +542,10 @@ class Peers:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
                 Otherwise each rank keeps its own.
             allow_uneven: As for `join`, from this call on.
+
+        Raises:
+            ConfigError: If a rank has missed the last steps, and these are more than 8 and more than a quarter of its
+                own. All ranks get the error, after the training is closed and the mean model is in place.
         """
         training = self._training
         if training.closed:

@@ -79,6 +79,11 @@ class Options:
                 f'{next(iter(self.keys))} cannot be given together with config = "{self.config}": set it in that file'
             )
 
+    @property
+    def interval(self) -> int:
+        """Return the steps between two exchanges, until the script sets `Peers.every`."""
+        return int(self.every or 1)
+
     def names_graph(self, e: Experiment) -> bool:
         """Return whether the user has named a topology, or changed any key of [graph] other than `agents`."""
         arguments = self.arguments

@@ -34,8 +34,6 @@ class Traits:
         ignores_patience: Whether it has a `patience` only in configured runs.
         has_muon_rule: Whether the gossip engine corrects Muon by a special rule, and not by measured gains.
         adapts_to_optimizer: Whether its defaults depend on `every` and on the kind of optimizer, which its label names.
-        stand_in: For how many steps the dual variable of a waiting rank stands in for its data, for each step that the
-            rank has made. After more, the model forgets those data. In "pairs", that rank does not even mix.
     """
 
     engine: EngineKind = EngineKind.FLAT
@@ -44,13 +42,12 @@ class Traits:
     ignores_patience: bool = False
     has_muon_rule: bool = False
     adapts_to_optimizer: bool = False
-    stand_in: float = 1.0
 
 
 TRAITS: dict[type | None, Traits] = {
     LTADMMCCInner: Traits(EngineKind.GOSSIP, adapts_to_optimizer=True),
     PrimalDual: Traits(EngineKind.GOSSIP, has_muon_rule=True),
-    Pairs: Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True, stand_in=0.25),
+    Pairs: Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True),
     DPSGD: Traits(ignores_patience=True),
     ATCTracking: Traits(ignores_patience=True),
 }

@@ -32,7 +32,7 @@ from decentral.torch.loop.optimizer.learning_rates import LearningRates
 from decentral.torch.loop.optimizer.optimizer_hooks import Listener, OptimizerHooks
 from decentral.torch.loop.optimizer.weight_copies import WeightCopies
 from decentral.torch.loop.ranks.job import Job
-from decentral.torch.loop.ranks.membership import SHORT_GAP, Membership, Phase
+from decentral.torch.loop.ranks.membership import Membership, Phase
 from decentral.torch.loop.ranks.siblings import Siblings
 from decentral.torch.loop.ranks.team import Team
 from decentral.transport.watchdog import watch
@@ -165,7 +165,7 @@ class Training:
         attendance = self.membership.attendance
         if self.allows_uneven:
             return attendance.has_stopped
-        return attendance.idle > max(SHORT_GAP, self.choice.traits.stand_in * attendance.active)
+        return attendance.is_forgotten(self.steps)
 
     # --- messages ---
 
@@ -174,8 +174,8 @@ class Training:
         attendance = self.membership.attendance
         return (
             f"rank {self.job.world.rank} has waited in a collective call for {attendance.idle} steps of the others, after "
-            f"{attendance.active} of its own, so the model would forget its data. Give all ranks the same number of "
-            "steps, by repeating the shorter loaders, and make calls such as peers.average() on all ranks. "
+            f"{attendance.recent_steps(self.steps)} of its own, so the model would forget its data. Give all ranks the same "
+            "number of steps, by repeating the shorter loaders, and make calls such as peers.average() on all ranks. "
             "To accept that loss, call join(..., allow_uneven=True)"
         )
 
@@ -269,7 +269,7 @@ class Training:
         self.membership.begin_step()
         if self.start_check.refusal:
             raise ConfigError(self.start_check.refusal)
-        self.membership.attendance.note_step()
+        self.membership.attendance.note_step(self.steps)
         if self.iteration is not None:
             self.iteration.stepped = True
         size = id(optimizer), sum(len(group["params"]) for group in getattr(optimizer, "param_groups", ()))

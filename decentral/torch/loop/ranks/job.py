@@ -600,22 +600,28 @@ class Job:
         """Close the training that a rank names, or else all, and return its number or `ANY`. This call is COLLECTIVE.
 
         A rank whose script has ended is in this call too, so it takes part in the mean and nobody waits for it.
+
+        Raises:
+            ConfigError: After the training is closed, if a rank has ended too early.
         """
         self._closing = closing
         for member in self._selected(number):
             member.before_close()
         try:
-            number = self.collective("close", number, self._prepare_to_close)
+            number, refusal = self.collective("close", number, self._prepare_to_close)
         finally:
             self._closing = Closing.ANY_MODEL
         for member in self._selected(number):
             member.close()
+        if refusal and self._script is not Script.FAILED:
+            raise ConfigError(refusal)
         return number
 
     def _selected(self, number: int) -> list[Member]:
         return [member for key, member in self.members.items() if number in (key, ANY)]
 
-    def _prepare_to_close(self) -> int:
+    def _prepare_to_close(self) -> tuple[int, str]:
+        """Return the number that `close` returns, and the message of its error, if there is one."""
         numbers, closings = zip(*self._gather_from_lanes([self._called, self._closing.value]), strict=True)
         wants_mean = Closing.MEAN_MODEL in closings
         if wants_mean and Closing.OWN_MODEL in closings:
@@ -629,7 +635,24 @@ class Job:
             if Closing.OWN_MODEL not in closings:
                 member.finish(wants_mean)
             member.membership.settle()
-        return int(max(numbers))
+        refusals = [self._check_last_gap(member) for member in self._selected(max(numbers))]
+        return int(max(numbers)), next(filter(None, self.world.all_gather(max(refusals, default=""))), "")
+
+    def _check_last_gap(self, member: Member) -> str:
+        """Return the refusal if this rank has ended a training too early. Where that depends on the timing, only warn."""
+        attendance, steps = member.membership.attendance, member.steps
+        if member.allows_uneven or self.ranks.size == 1 or not attendance.ends_too_early(steps):
+            return ""
+        message = (
+            f"rank {self.world.rank} has missed the last {attendance.idle} steps of the others, after "
+            f"{attendance.own_steps(steps)} of its own, so the model has forgotten some of its data. Give all ranks the "
+            "same number of steps, by repeating the shorter loaders. To accept that loss, call join(..., allow_uneven=True)"
+        )
+        if member.membership.is_synchronous:
+            return message
+        if not attendance.is_forgotten(steps):  # Otherwise it has warned already.
+            log.warning(message)
+        return ""
 
     def _gather_from_lanes(self, own: list[int]) -> list[list[int]]:
         """Return the integers of each rank of `world`, once the ranks of this lane have met."""

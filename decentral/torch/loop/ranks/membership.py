@@ -9,6 +9,10 @@ from typing import Any, ClassVar, Protocol
 
 SHORT_GAP = 32
 """A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
+SHORT_LAST_GAP = 8
+"""At the end of a training, after which no step repairs the model, a rank may have waited for at least this many."""
+GAP_SHARE = 0.25
+"""For each of its own steps, a rank's dual variable stands in for its data during this many. Then the model forgets them."""
 FEW_STEPS = 4
 STALE_SHARE = 1 / 3
 """A rank's weights are stale if they lack more than a few steps, and more than this share of the training. More
@@ -24,8 +28,10 @@ class Attendance:
 
     Attributes:
         idle: The number of steps that the other ranks have made since this rank last trained.
-        active: The number of this rank's own steps since its last idle period.
+        active: The number of this rank's updates since its last idle period. Each optimizer's step counts.
         last_gap: The length of that idle period, in steps.
+        returned_at: The step of the training at which it ended.
+        all_gaps: The length of all idle periods that have ended.
         finished: Whether this rank has called `close(average=False)`, or its script has ended.
     """
 
@@ -33,14 +39,32 @@ class Attendance:
     active: int = 0
     last_gap: int = 0
     finished: bool = False
+    returned_at: int = 0
+    all_gaps: int = 0
 
-    def note_step(self) -> None:
+    def note_step(self, steps: int) -> None:
         if self.idle:
+            self.returned_at = steps
+            self.all_gaps += self.idle
             self.last_gap, self.idle, self.active = self.idle, 0, 0
         self.active += 1
 
     def is_stale(self, steps: int) -> bool:
         return self.idle > max(FEW_STEPS, STALE_SHARE * steps)
+
+    def recent_steps(self, steps: int) -> int:
+        """Return how many steps this rank has made since its last idle period, if the training has made `steps`."""
+        return steps - self.idle - self.returned_at
+
+    def own_steps(self, steps: int) -> int:
+        return steps - self.idle - self.all_gaps
+
+    def is_forgotten(self, steps: int) -> bool:
+        return self.idle > max(SHORT_GAP, GAP_SHARE * self.recent_steps(steps))
+
+    def ends_too_early(self, steps: int) -> bool:
+        """Return whether a training that ends now has forgotten much of this rank's data."""
+        return self.idle > max(SHORT_LAST_GAP, GAP_SHARE * self.own_steps(steps))
 
     @property
     def has_stopped(self) -> bool:
@@ -140,6 +164,7 @@ class Member(Protocol):
     steps: int
     phase: Phase
     survives: bool
+    allows_uneven: bool
     membership: Membership
     parameters: Any
 

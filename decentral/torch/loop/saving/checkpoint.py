@@ -10,6 +10,7 @@
     duals                   the dual variables; see `Correction`
     team, rotates           the active ranks, and whether their schedule of partners shifts; see `Team`
     gap, attendance, order  step counters and the order of the optimizers; see `Training` and `Iterations`
+    every                   `Peers.every`, or None if it is the argument of `join`. A state before format 5 lacks it
     iteration               the step at which `Peers.range` continues, or None
     weight_change           whether the weights were changed before the first step; see `LoadDetector`
     engine                  the communication state of the method, or None on an inactive rank and after ranks have died
@@ -81,6 +82,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "team": [ranks.names.index(name) for name in training.team.names if name in ranks.names],
         "rotates": training.team.rotates,
         "gap": training.gap,
+        "every": None if training.every == training.options.interval else training.every,
         "attendance": asdict(training.membership.attendance),
         "order": asdict(training.iterations.order),
         "weight_change": training.start_check.detector.change().value,
@@ -155,6 +157,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
         report(f"the state was saved {obstacle}: all ranks continue from the mean model")
         training.disconnect()
         training.correction.load_state_dict({}, {})
+        training.membership.attendance.idle = 0  # It may be that of another rank.
         counts = state.get("ranks") != ranks.size or state["engine"] is not None
         someone_counts = any(ranks.all_gather(counts))
         training.regroup(ranks, stays=True, counts=counts or not someone_counts)
@@ -201,6 +204,8 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
     training.steps = state["steps"]
     training.team.rotates = state.get("rotates", False)
     training.gap = state["gap"]
+    if "every" in state:
+        training.every = state["every"] or training.options.interval
     training.hooks.shifting = set(state.get("shifting", ()))
     training.clipping.load_norms(state)
     training.iteration = None if state.get("iteration") is None else Iteration(state["iteration"])

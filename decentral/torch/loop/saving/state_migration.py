@@ -19,6 +19,8 @@ def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, An
         state = _with_first_replicas(state)
     if state["format"] == 3:
         state = _from_format_3(state)
+    if state["format"] == 4:
+        state = _from_format_4(state)
     if "selections" not in state:
         state = _with_numbered_selections(state)
     return state
@@ -112,6 +114,15 @@ def _from_format_3(state: dict[str, Any]) -> dict[str, Any]:
                 arrays[f"b/{layer}"] = [_widened(penalty)]
         parameters[name] = {"order": saved["order"], "arrays": arrays}
     return state | {"format": 4, "duals": duals, "engine": engine | {"parameters": parameters}}
+
+
+def _from_format_4(state: dict[str, Any]) -> dict[str, Any]:
+    """Convert a state from format 4 to format 5, whose `Attendance` has two more counts. Only its last gap is known."""
+    attendance = state["attendance"]
+    if gap := attendance.get("last_gap"):
+        returned_at = max(gap, state["steps"] - attendance["idle"] - attendance["active"])
+        attendance = attendance | {"returned_at": returned_at, "all_gaps": gap}
+    return state | {"format": 5, "attendance": attendance}
 
 
 def _widened(half: torch.Tensor) -> torch.Tensor:
