@@ -192,15 +192,26 @@ def _blas_libraries(modules: int) -> Any:
 def torch_threads(count: int | None = None) -> Iterator[None]:
     """Restore the number of PyTorch's threads afterwards, and set it meanwhile if it is given. This imports nothing."""
     torch = sys.modules.get("torch")
-    if torch is None:
-        yield
-        return
-    before = torch.get_num_threads()
-    torch.set_num_threads(count or before)
+    before = 0
+    if torch is not None:
+        before = torch.get_num_threads()
+        torch.set_num_threads(count or before)
     try:
         yield
     finally:
-        torch.set_num_threads(before)
+        if torch := sys.modules.get("torch"):
+            torch.set_num_threads(before or _first_torch_threads())
+
+
+def set_torch_threads(count: int) -> None:
+    """Set the number of PyTorch's threads. An enclosing `torch_threads` restores it, even if it began before the import."""
+    _first_torch_threads()
+    sys.modules["torch"].set_num_threads(count)
+
+
+@lru_cache(maxsize=1)
+def _first_torch_threads() -> int:
+    return int(sys.modules["torch"].get_num_threads())
 
 
 def ranks_by[K: Hashable](values: Iterable[K]) -> dict[K, list[int]]:

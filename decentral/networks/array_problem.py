@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from decentral import kernels
+from decentral import host, kernels
 from decentral.data.dataset import USE_TASK
 from decentral.errors import ConfigError, ProblemError
 from decentral.kernels import gpu
@@ -117,7 +117,7 @@ class TorchModule(NeuralProblem):
     sizes: Array = field(init=False)
 
     def __post_init__(self) -> None:
-        torch = import_torch()
+        import_torch()
         from decentral.networks.array_model import ArrayModel
 
         self.sizes, self.n = sizes_of(self.ptr, self.l2), len(self.ptr) - 1
@@ -135,7 +135,7 @@ class TorchModule(NeuralProblem):
         self.model_sizes: list[int] | None = None
         self.model_digest = ""  # of what a function of the user has returned
         self.was_on_gpu = False  # the same module
-        torch.set_num_threads(kernels.threads if self.n * self.d >= LARGE else 1)
+        host.set_torch_threads(kernels.threads if self.n * self.d >= LARGE else 1)
         self._check()
         self._groups = list(self._equal_sizes())
 

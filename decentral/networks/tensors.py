@@ -92,6 +92,25 @@ def _limit_tf32() -> None:
     _own_precision = _cudnn_precision(torch.backends.cudnn)
 
 
+@contextmanager
+def restoring_precision() -> Iterator[None]:
+    """Allow TF32 in cuDNN again after the block, if `torch_device` has turned that default off."""
+    global _own_precision
+    if _has_own_precision():
+        _limit_tf32()  # The user's function then makes a visible change if it turns TF32 on.
+    try:
+        yield
+    finally:
+        if _has_own_precision():
+            cudnn = import_torch().backends.cudnn
+            cudnn.allow_tf32 = True
+            _own_precision = _cudnn_precision(cudnn)  # PyTorch cannot return to its default, so this stands for it.
+
+
+def _has_own_precision() -> bool:
+    return bool(_own_precision) and _cudnn_precision(import_torch().backends.cudnn) == _own_precision
+
+
 def _cudnn_precision(cudnn: Any) -> tuple[str, ...]:
     if hasattr(cudnn, "conv"):
         return cudnn.conv.fp32_precision, cudnn.rnn.fp32_precision

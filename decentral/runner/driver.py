@@ -281,6 +281,7 @@ class Driver:
             logs.listening(mute=ranks.rank > 0),
             host.single_threaded(),
             host.torch_threads(),
+            tensors.restoring_precision(),
             np.errstate(over="ignore", invalid="ignore"),
         ):
             try:

@@ -90,4 +90,13 @@ def _ignore_announcements() -> None:
             signal.signal(signal.SIGURG, signal.SIG_DFL)
 
 
-os.register_at_fork(after_in_child=_ignore_announcements)  # The launcher would wait for a worker to save.
+def _restore_in_child() -> None:
+    """A child has nothing to save. With the run's handlers it would outlast `terminate`, and the launcher would wait for it."""
+    _ignore_announcements()
+    for number in signal.SIGINT, signal.SIGTERM:
+        owner = getattr(signal.getsignal(number), "__self__", None)
+        if isinstance(owner, Interrupts):
+            signal.signal(number, owner._previous[number])
+
+
+os.register_at_fork(after_in_child=_restore_in_child)
