@@ -27,7 +27,7 @@ from typing import Any
 
 from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, nearest, unknown
 from decentral.graph import Graph
-from decentral.registry import is_trusted, objects, own_module
+from decentral.registry import is_trusted, objects, own_files, own_module
 from decentral.registry.seeding import call_seeded
 
 from . import changing, columns, fixed, from_file, links, matrices, randomized
@@ -141,7 +141,8 @@ def build_despite_doubt(name: str, agents: int | None = None, seed: int = 0, /, 
             )
         graph, label = _call(getattr(family, "graph", family), name, agents, seed, params)
     else:
-        graph, label = call_seeded(seed, lambda: _call(_function(name), objects.shown(name), agents, seed, params))
+        with own_files.running(name):
+            graph, label = call_seeded(seed, lambda: _call(_function(name), objects.shown(name), agents, seed, params))
     if isinstance(graph, Graph):
         built = graph
         built.name = label

@@ -27,7 +27,7 @@ from decentral.data import byte_strings, image_folders, lazy, limits, masks, pix
 from decentral.data.dataset import USE_TASK, Raw
 from decentral.data.rules import Rules
 from decentral.errors import DataError, need
-from decentral.registry import objects, own_function
+from decentral.registry import objects, own_files, own_function
 from decentral.registry.seeding import call_seeded
 from decentral.state import Array
 
@@ -57,7 +57,8 @@ def own(
     function = call_seeded(seed, lambda: own_function(name, what))
     try:
         arguments = _of_the_run(function, agents, seed) | deepcopy(params)
-        sets, owner = call_seeded(seed, lambda: _sets(function(**arguments), on_demand))
+        with own_files.running(name):
+            sets, owner = call_seeded(seed, lambda: _sets(function(**arguments), on_demand))
     except DataError as error:
         raise DataError(f"{what}: {error}") from None
     except Exception as error:  # User code may raise anything.

@@ -6,7 +6,7 @@ from functools import partial
 from decentral.errors import ConfigError
 from decentral.metrics.of_state import StateMetric, reads_state
 from decentral.problems.nonsmooth import checked_call
-from decentral.registry import own_function
+from decentral.registry import own_files, own_function
 from decentral.state import Array
 
 ModelMetric = Callable[[Array], Array]
@@ -29,7 +29,7 @@ def load(metrics: Iterable[str]) -> dict[str, OwnMetric]:
     loaded: dict[str, OwnMetric] = {}
     for column, entry in by_column(metrics).items():
         what = f'metric "{entry}"'
-        function = own_function(entry, what)
+        function = own_files.running(entry)(own_function(entry, what))
         if reads_state(function):
             loaded[column] = StateMetric(function, what)
         else:

@@ -11,6 +11,7 @@ from torch import Tensor, nn
 
 from decentral.errors import ConfigError
 from decentral.networks.keys import function_of, in_words
+from decentral.registry import own_files
 from decentral.registry.seeding import call_seeded
 
 
@@ -18,7 +19,8 @@ def build_module(name: str, sizes: Sequence[int], params: dict[str, Any], seed: 
     """Call the model function with the numbers of features and outputs. Raises ConfigError."""
     make = call_seeded(seed, lambda: function_of(name, "model"))
     try:
-        module = call_seeded(seed, lambda: make(*sizes, **deepcopy(params)))
+        with own_files.running(name):
+            module = call_seeded(seed, lambda: make(*sizes, **deepcopy(params)))
     except Exception as error:  # User code may raise anything.
         raise ConfigError(f'problem.model = "{name}" failed: {in_words(error)}') from error
     if not isinstance(module, nn.Module):

@@ -8,7 +8,7 @@ from decentral.errors import ConfigError
 from decentral.networks import task_digest
 from decentral.networks.task import Task, users_code
 from decentral.networks.tensors import device_in_torch, import_torch
-from decentral.registry import own_function
+from decentral.registry import own_files, own_function
 from decentral.registry.seeding import seeded
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def load_task(e: Configuration) -> Task:
     with seeded(seed, gpu):
         make = own_function(name, what)
     # An import draws only the first time, so it must not shift these draws. Rounding depends on the number of threads.
-    with seeded(seed, gpu), host.torch_threads(1), users_code(what):
+    with seeded(seed, gpu), host.torch_threads(1), users_code(what), own_files.running(name):
         task = make(**deepcopy(table["params"]))
     if not isinstance(task, Task):
         raise ConfigError(f"{what} returned a {type(task).__name__}: return a decentral.torch.Task")

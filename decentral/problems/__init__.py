@@ -11,7 +11,7 @@ from decentral.kernels.csr import is_sparse
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
 from decentral.problems.penalty import NonsmoothOfWeights
-from decentral.registry import Registry, construct, named
+from decentral.registry import Registry, construct, named, own_files
 from decentral.registry.first_keys import drop_new_defaults
 from decentral.registry.type_hints import type_hints
 
@@ -131,7 +131,8 @@ def build(table: dict[str, Any], own: OwnData) -> Problem:
             term = NonsmoothOfWeights(**term.given(), features=own.X.shape[1])
     if is_sparse(own.X):
         kind = _sparse_kinds().get(kind, kind)
-    problem: Problem = kind.build(own, keys)
+    with own_files.running(table["name"]):
+        problem: Problem = kind.build(own, keys)
     if term is not None:
         problem.nonsmooth_term = term
     return problem

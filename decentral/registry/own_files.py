@@ -9,7 +9,8 @@ import multiprocessing
 import re
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from importlib import import_module
 from importlib.machinery import FileFinder, ModuleSpec, PathFinder, SourceFileLoader
@@ -29,16 +30,34 @@ _sources: dict[str, bytes] = {}
 def load(path: Path) -> ModuleType:
     """Execute the file and return it as a module. If a neighbor was edited, all neighbors are imported anew."""
     _refresh()
-    if sys.platform == "linux" and multiprocessing.get_start_method(allow_none=True) is None:
-        multiprocessing.set_start_method("fork")  # No other worker of a process pool could import this module.
     name = f"own {path.stem}"
     loader = _Loader(path.resolve().parent, name, str(path.absolute()))
     spec = spec_from_file_location(name, path, loader=loader)
     assert spec is not None
     module = module_from_spec(spec)
     sys.modules[name] = module  # dataclasses look it up
-    loader.exec_module(module)
+    with running(f"{path}:"):
+        loader.exec_module(module)
     return module
+
+
+@contextmanager
+def running(reference: str) -> Iterator[None]:
+    """Let process pools fork while the code that `reference` names runs, if that is "file.py:name".
+
+    No other worker could import the file. A script that has chosen "spawn" keeps it.
+    """
+    before = multiprocessing.get_start_method(allow_none=True)
+    is_file = reference.rpartition(":")[0].endswith(".py")
+    if not is_file or sys.platform != "linux" or before not in (None, "forkserver"):
+        yield
+        return
+    multiprocessing.set_start_method("fork", force=True)
+    try:
+        yield
+    finally:
+        if multiprocessing.get_start_method() == "fork":  # Otherwise the file has chosen another.
+            multiprocessing.set_start_method(before, force=True)
 
 
 @cache
