@@ -41,7 +41,7 @@ _PACKAGES = ("algorithms", "compressors", "data", "estimators", "linear_model", 
 
 if launcher.launched() > 1:
     import_module("decentral.transport.finalization").watch_exit()
-    launcher.protect_workers()  # A loader may start its workers before `join`.
+    import_module("decentral.launcher.workers").protect_loaders()  # A loader may start its workers before `join`.
 
 if TYPE_CHECKING:
     from decentral import algorithms, compressors, data, estimators, linear_model, problems, report, torch  # noqa: F401

@@ -149,14 +149,6 @@ def survivable(variables: Mapping[str, str] = os.environ) -> bool:
     return variables.get("OMPI_MCA_mpi_ft_enable", "0") not in ("0", "false", "no")
 
 
-def protect_workers() -> None:
-    """Keep the workers that Python's fork server starts from ending at a SIGTERM, while this process saves."""
-    import multiprocessing
-
-    if sys.platform == "linux":
-        multiprocessing.set_forkserver_preload(["__main__", "decentral.launcher.fork_server"])
-
-
 def _number(names: str, variables: Mapping[str, str] = os.environ) -> int | None:
     return next((int(variables[name]) for name in names.split() if variables.get(name, "").isdecimal()), None)
 

@@ -12,6 +12,7 @@ import signal
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from contextlib import nullcontext, suppress
 from copy import copy
+from functools import partial
 from itertools import accumulate, pairwise, tee
 from typing import Any
 from weakref import WeakSet
@@ -173,9 +174,13 @@ def in_worker[T](function: Callable[[], T]) -> T:
 
 
 def _ignore_signals(worker: int) -> None:
-    """A terminal or a scheduler signals all processes, but a rank needs its workers until it has a checkpoint."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    """A terminal or a scheduler signals all processes, but a rank needs its workers until it has a checkpoint.
+
+    The programs that a worker starts would inherit SIG_IGN, but not a handler.
+    """
+    for number in signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, lambda *_: None)
+        os.register_at_fork(after_in_child=partial(signal.signal, number, signal.SIG_DFL))
 
 
 def copied_to(batch: Any, device: torch.device) -> Any:

@@ -4,32 +4,58 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.support.mpirun import MPIRUN, environment, mpirun
 
+pytest.importorskip("torch", reason="PyTorch is not installed")
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
-WORKER = """
-import multiprocessing, sys, time
-from decentral.launcher import protect_workers
+WORKERS = """
+import multiprocessing, os, signal, subprocess, sys, time, torch
 
-def echo(pipe):
-    try:
-        while True:
-            pipe.send(pipe.recv())
-    except EOFError:
-        time.sleep(100)
+class Clips(torch.utils.data.Dataset):
+    def __getitem__(self, index):
+        if index == "hang":
+            time.sleep(100)
+        decoder = subprocess.Popen(["sleep", "100"])
+        if not (child := os.fork()):
+            time.sleep(100)
+        time.sleep(0.1)
+        decoder.terminate()
+        os.kill(child, signal.SIGTERM)
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+        return os.getpid(), decoder.wait(), os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), len(blocked)
+
+def sleep(pipe, has_handler):
+    if has_handler:
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+    pipe.send("ready")
+    time.sleep(100)
+
+def status_after_terminate(has_handler):
+    near, far = multiprocessing.Pipe()
+    worker = multiprocessing.Process(target=sleep, args=[far, has_handler])
+    worker.start()
+    near.recv()
+    worker.terminate()
+    worker.join()
+    return worker.exitcode
+
+def batches(*indices, **keys):
+    return iter(torch.utils.data.DataLoader(Clips(), batch_size=None, sampler=indices, num_workers=1, **keys))
+
+def ends(pid):
+    deadline = time.monotonic() + 20
+    while os.path.exists(f"/proc/{{pid}}") and time.monotonic() < deadline:
+        time.sleep(0.02)
+    return not os.path.exists(f"/proc/{{pid}}")
 
 if __name__ == "__main__":
-    protect_workers()
-    near, far = multiprocessing.Pipe()
-    worker = multiprocessing.Process(target=echo, args=[far])
-    worker.start()
-    far.close()
-    near.send("ready")
-    print(near.recv(), flush=True)
+    from decentral.launcher.workers import protect_loaders
+    protect_loaders()
     {}
 """
 TIME_LIMIT = """
@@ -38,7 +64,7 @@ import signal, sys, time, torch, decentral
 def main():
     model = torch.nn.Linear(4, 1)
     optimizer = torch.optim.AdamW(model.parameters())
-    peers = decentral.torch.join(model, optimizer)
+    peers = decentral.torch.join(model, optimizer, compressor="mine.py:Mine")
     stop = []
     signal.signal(signal.SIGTERM, lambda *_: stop.append(time.monotonic()))
     loader = torch.utils.data.DataLoader(torch.ones(10_000, 4), num_workers=int(peers.rank == 0), persistent_workers=peers.rank == 0)
@@ -78,31 +104,55 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def test_a_worker_outlasts_the_signal_of_its_job_but_not_that_of_its_parent():
-    ending = """import os, signal
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    os.system("kill -TERM 0")
-    worker.join(0.3)
-    near.send("alive")
-    print(near.recv())
-    worker.terminate()
-    worker.join(30)
-    print(worker.exitcode)"""
-    with started(WORKER.format(ending)) as job:
-        assert job.communicate(timeout=60)[0].split() == ["ready", "alive", "-15"]
+def output_of(script):
+    with started(WORKERS.format(script.replace("\n", "\n    "))) as job:
+        try:
+            return job.communicate(timeout=90)[0].splitlines()  # It stays open as long as a worker or the server lives.
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(job.pid, signal.SIGKILL)
 
 
-def test_a_worker_ends_with_a_parent_that_does_not_catch_the_signal():
-    with started(WORKER.format("time.sleep(100)")) as job:
-        assert job.stdout.readline() == "ready\n"
-        os.killpg(job.pid, signal.SIGTERM)
-        job.communicate(timeout=60)  # The output stays open as long as the worker or the server lives.
-    assert job.returncode == -signal.SIGTERM
+def test_terminate_works_in_workers_and_in_what_they_start():
+    script = """
+loader = batches(0, "hang")
+worker, *found = next(loader)
+print(*found)
+os.kill(worker, signal.SIGTERM)  # The script does not catch the signal, and so has nothing to save.
+print(ends(worker))
+signal.signal(signal.SIGTERM, print)
+print(status_after_terminate(False), status_after_terminate(True))
+"""
+    assert output_of(script) == ["-15 -15 0", "True", "-15 7"]
+
+
+def test_a_loader_outlasts_the_signal_of_its_job_until_the_script_exits():
+    """The handler removes itself, so that a second signal would end the script."""
+    script = """
+signal.signal(signal.SIGTERM, lambda *_: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+loader = batches(0, persistent_workers=True)
+list(loader)
+os.killpg(0, signal.SIGTERM)
+time.sleep(0.5)
+print(len(multiprocessing.active_children()), len(list(batches(0))))
+"""
+    assert output_of(script) == ["1 1"]
+
+
+def test_a_loader_ends_with_a_script_that_dies_after_the_signal():
+    script = """
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+loader = batches(0, persistent_workers=True)
+print(len(list(loader)), flush=True)
+os.killpg(0, signal.SIGTERM)
+time.sleep(100)
+"""
+    assert output_of(script) == ["1"]
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_the_ranks_save_after_sigterm_with_and_without_a_worker():
-    pytest.importorskip("torch", reason="PyTorch is not installed")
+    Path("mine.py").write_text("from decentral.compressors import Quantize\n\nclass Mine(Quantize):\n    pass\n")
     with started(TIME_LIMIT, "-m", "decentral", "launch", "-n", "2") as job:
         assert "ready\n" in job.stdout
         job.terminate()

@@ -8,6 +8,7 @@ import torch
 from decentral import logs
 from decentral.algorithms.lt_admm_cc_adamw import label_with
 from decentral.errors import ConfigError
+from decentral.launcher.workers import protect_loaders
 from decentral.torch import tensors
 from decentral.torch.loop.averaging import overwrite_with_mean
 from decentral.torch.loop.choice.method import Choice
@@ -47,6 +48,7 @@ def start(job: Job, number: int, parameters: ModelParameters, optimizer: Any, ch
         job, number, parameters, optimizer, choice, engine_of(choice), membership, TrainingListener, overwrite_with_mean
     )
     patches.watch(training)
+    training.on_close.append(protect_loaders())
     _introduce(training)
     return training
 

@@ -14,7 +14,7 @@ import torch
 
 from decentral import logs
 from decentral.errors import ConfigError
-from decentral.launcher import note_exit, protect_workers, refuse_torchrun
+from decentral.launcher import note_exit, refuse_torchrun
 from decentral.neighborhood import Neighborhood
 from decentral.torch import sharding, tensors
 from decentral.torch.loop import joining
@@ -92,7 +92,6 @@ def join(
         >>> peers.close()  # all ranks now have the mean model
     """
     refuse_torchrun()
-    protect_workers()
     job, optimizer = the_job(), unwrapped(optimizer)
 
     def options() -> Options:
