@@ -19,8 +19,8 @@ LABELS = {
     "join, patience=1.5": "`join`, `pairs`, `patience=1.5` (ours)",
     "join, primal-dual": "`join`, `primal-dual` (ours)",
     "join, delay=True": "`join`, `pairs`, `delay=True` (ours)",
-    "join, parts=1": "`join`, LT-ADMM-CC, `parts=1` (ours)",
-    "join, parts=8": "`join`, LT-ADMM-CC, `parts=8` (ours)",
+    "join, parts=1": "`join`, LT-ADMM-CC on a ring, `parts=1` (ours)",
+    "join, parts=8": "`join`, LT-ADMM-CC on a ring, `parts=8` (ours)",
 }
 LEARNING_RATE = 5e-4
 """That of finetune.py."""

@@ -38,7 +38,7 @@ MARGIN = 1.25
 NEGLIGIBLE = 0.1
 """A wait of this share of a step is not worth more parts."""
 RECIPE_BYTES = 2.4 / 8
-"""The bytes per parameter and neighbor of the method that `parts` selects."""
+"""The bytes per parameter and neighbor of the default method under Adam."""
 
 
 @dataclass(frozen=True)
@@ -173,10 +173,13 @@ def parts_advice(exchange: Exchange, latency: float, method: Any, entries: int, 
     if has_parts and by_mean == has_mean and parts <= method.parts and delay <= method.delay:
         return ""
     arguments = f'parts={parts}, delay={delay}, exchange="{"mean" if by_mean else "neighbors"}"'
+    caveat = ""
+    if getattr(method, "optimizer", None) == "sgd":
+        caveat = ", and with a delay SGD needs a lower learning rate"
     return (
         f"the steps wait for messages during {waiting / exchange.seconds:.0%} of their time ({number(waiting)} s per "
         f"exchange, at a latency of {number(1000 * latency)} ms). join(model, optimizer, {arguments}) sends one part of the "
-        "model in each step, beside the next gradients. More parts and a longer delay mix the models more slowly"
+        f"model in each step, beside the next gradients. More parts and a longer delay mix the models more slowly{caveat}"
     )
 
 
