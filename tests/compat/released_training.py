@@ -205,7 +205,20 @@ CASES_0_14 = CASES_0_13 | {
     "zero-sum": Case((2,), "none", ADMM | {"edge_update": "zero-sum"}),
     "published": Case((3,), "sgd", {"algorithm": "lt-admm-cc", "published": True, "compressor": "eden:2"}),
 }
+FORMER_CHOICES = {
+    "adamw": Case((2,)),
+    "sgd": Case((2,), "sgd"),  # with a delay and 2 bits
+    "ring": Case((3,), keys={"graph": "ring"}),  # "primal-dual"
+    "compressor": Case((2,), "sgd", {"compressor": "quantize:8"}),  # "primal-dual"
+    "mixing-step": Case((2,), keys={"graph": "ring", "mixing_step": 0.5}),  # LEAD
+    "parts": Case((3,), keys=TWO_PARTS, width=33),  # on a ring
+    "parts-sgd": Case((2,), "sgd", TWO_PARTS | {"graph": "path"}, width=33),
+    "elastic": Case((3,), keys={"on_loss": "continue"}),  # "pairs"
+    "state-dict": Case((2,), "sgd"),
+}
+"""Calls of 0.20.0, of which all but the first now select another method or other defaults."""
 CASES = {
+    "join-defaults": FORMER_CHOICES,
     "0.2.0": CASES_0_2,
     "0.3.0": CASES_0_3,
     "0.4.0": CASES_0_4,

@@ -12,7 +12,7 @@ from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 HERE = Path(__file__).parent
-RELEASES = versions_since("0.2.0")
+RELEASES = [*versions_since("0.2.0"), "join-defaults"]
 CHECK_ALL = """
 import contextlib, sys
 from tests.compat.released_training import main

@@ -93,6 +93,8 @@ def test_a_named_method_runs_without_a_word(keys, method, capfd):
     [
         ({"step_size": 0.5}, "lead"),
         ({"estimator": "full"}, "lead"),
+        ({"mixing_step": 0.5}, "lead"),
+        ({"penalty": 0.5}, "lt-admm"),
         ({"reference_step": 0.5, "weights": "lazy"}, "lead"),
         ({"compressor": "quantize:2"}, "lead"),
         ({"compressor": {"name": "top-k", "fraction": 0.1}, "graph": "ring"}, "lead"),

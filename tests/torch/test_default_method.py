@@ -505,7 +505,7 @@ def test_a_state_of_release_0_4_keeps_its_recursion(as_released):
         state = peers.state_dict()
         train(model, optimizer, 6)
         expected = peers.state_dict()["parameters"]
-    del state["inner_mixes"], state["entry_gains"]
+    del state["inner_mixes"], state["entry_gains"], state["one_default"]
     optimizer, peers = joined(model, torch.optim.SGD, compressor="eden:2", algorithm=as_released["algorithm"])
     with peers:
         peers.load_state_dict(state)

@@ -75,8 +75,13 @@ def _default(options: Options, agents: int) -> Selection:
         return _pairs(options, "a time-varying graph")
     if "compressor" in options.given:
         _check_compressor(options, e)
-    if options.names_graph(e):
+    if options.names_graph(e) or "exchange" in options.given:
         return Selection(INNER, defaults)
+    for key in sorted(options.given & {"mixing_step", "penalty"}):
+        raise ConfigError(
+            f'without a graph, LT-ADMM-CC uses the mean, which has no {key}: leave it out, give graph="ring", or name '
+            f'another method, such as algorithm="{"lead" if key == "mixing_step" else "lt-admm"}"'
+        )
     return Selection(INNER, defaults | MEAN)
 
 
