@@ -247,7 +247,7 @@ def test_a_step_size_that_falls_to_zero_and_rises_again_does_no_harm(make, dtype
 @exchanges
 def test_the_dual_variables_of_a_waiting_rank_stay_as_they_are(keys):
     model = seeded()
-    optimizer, peers = joined(model, parts=2, **keys)
+    optimizer, peers = joined(model, parts=2, allow_uneven=True, **keys)
     with peers:
         seen = []
         for steps in 4, 20:
@@ -264,7 +264,7 @@ def train_two_optimizers(folder, end, parts=3, saves=True, **keys):
     model = seeded()
     matrices = torch.optim.RMSprop([p for p in model.parameters() if p.ndim == 2], lr=0.01)
     rest = ADAMW([p for p in model.parameters() if p.ndim != 2], lr=0.01)
-    with decentral.torch.join(model, matrices, parts=parts, **keys) as peers:
+    with decentral.torch.join(model, matrices, parts=parts, **{"exchange": "neighbors"} | keys) as peers:
         for step in range(peers.resume(folder, matrices, rest), end):
             model.zero_grad()
             for half in batch(step).chunk(2):
