@@ -3,13 +3,14 @@
 `Peers.state_dict` returns the state of one rank, with these keys:
 
     format, version, steps, ranks
-    method                  its name. `Release.marks` has three further keys, which tell its defaults
+    method                  its name. `Release.marks` has four further keys, which tell its defaults
     parameters              the parameters that are exchanged with other ranks, by name
     requires_grad           the flags of the parameters that were frozen or unfrozen after `join`
     copies, found           the optimizers' copies of the weights; see `WeightCopies`
     duals                   the dual variables; see `Correction`
     team, rotates           the active ranks, and whether their schedule of partners shifts; see `Team`
     gap, attendance, order  step counters and the order of the optimizers; see `Training` and `Iterations`
+    every                   `Peers.every`, or None if it is the argument of `join`. A state before format 5 lacks it
     iteration               the step at which `Peers.range` continues, or None
     weight_change           whether the weights were changed before the first step; see `LoadDetector`
     engine                  the communication state of the method, or None on an inactive rank and after ranks have died
@@ -39,7 +40,6 @@ from typing import Any
 
 import torch
 
-from decentral import algorithms
 from decentral.errors import ConfigError, DivergedError
 from decentral.storage import formats
 from decentral.torch import sharding, tensors
@@ -82,6 +82,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "team": [ranks.names.index(name) for name in training.team.names if name in ranks.names],
         "rotates": training.team.rotates,
         "gap": training.gap,
+        "every": None if training.every == training.options.interval else training.every,
         "attendance": asdict(training.membership.attendance),
         "order": asdict(training.iterations.order),
         "weight_change": training.start_check.detector.change().value,
@@ -89,7 +90,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "rewritten": training.reloads.rewritten,
         "history": asdict(training.reloads.history),
         "engine": None,
-        "in_flight": _keys_of_messages(training),
+        "in_flight": releases.keys_of_messages(training.team.experiment.algorithm),
         "division": _division(training),
         **training.clipping.state_dict(),
         "before_load": training.reloads.before and asdict(training.reloads.before),
@@ -102,15 +103,6 @@ def state_of(training: Training) -> dict[str, Any]:
         state["shadow"] = training.shadow.state_dict()
         state["rates"] = asdict(training.learning_rates.rates)
     return state
-
-
-def _keys_of_messages(training: Training) -> list[Any] | None:
-    """Return the keys that must not change, if the state holds messages that are received but not applied."""
-    table = training.team.experiment.algorithm
-    is_inner = issubclass(algorithms.load(table["name"]), algorithms.LTADMMCCInner)
-    if is_inner and (table.get("exchange") == "mean" or table["delay"] > 1):
-        return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
-    return None
 
 
 def _division(training: Training) -> list[int] | None:
@@ -154,7 +146,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
     training.mark_weights()
     if state.get("ranks", ranks.size) != ranks.size:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
-    elif state.get("in_flight") != _keys_of_messages(training):
+    elif state.get("in_flight") != releases.keys_of_messages(training.team.experiment.algorithm):
         obstacle = "with other values of exchange, parts, delay, compressor or gains"
     elif not _has_own_share(training, state):
         obstacle = "with other parts, or another number of ranks in an agent"
@@ -165,6 +157,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
         report(f"the state was saved {obstacle}: all ranks continue from the mean model")
         training.disconnect()
         training.correction.load_state_dict({}, {})
+        training.membership.attendance.idle = 0  # It may be that of another rank.
         counts = state.get("ranks") != ranks.size or state["engine"] is not None
         someone_counts = any(ranks.all_gather(counts))
         training.regroup(ranks, stays=True, counts=counts or not someone_counts)
@@ -185,15 +178,15 @@ def check_method(training: Training, state: dict[str, Any]) -> None:
     ConfigError for any other mismatch.
     """
     own_marks = {mark: bool(state.get(mark)) for mark in releases.marks_of(training.choice)}
-    every = training.ranks.all_gather((state["steps"], state.get("method"), own_marks))
-    steps, method, _ = every[0]
-    for rank, (its_steps, its_method, _) in enumerate(every):
+    every = training.ranks.all_gather((state["steps"], state.get("method"), own_marks, state.get("in_flight")))
+    steps, method, _, in_flight = every[0]
+    for rank, (its_steps, its_method, _, _) in enumerate(every):
         if (its_steps, its_method) != (steps, method):
             raise ConfigError(
                 f"rank {rank} loads a state from step {its_steps}, but rank 0 from step {steps}: load states from the same step"
             )
-    marks = {mark: all(its_marks[mark] for _, _, its_marks in every) for mark in own_marks}
-    releases.check_saved(training.choice, method, marks)
+    marks = {mark: all(its_marks[mark] for _, _, its_marks, _ in every) for mark in own_marks}
+    releases.check_saved(training.choice, method, marks, in_flight)
 
 
 def _load_parameters(training: Training, state: dict[str, Any]) -> None:
@@ -211,6 +204,8 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
     training.steps = state["steps"]
     training.team.rotates = state.get("rotates", False)
     training.gap = state["gap"]
+    if "every" in state:
+        training.every = state["every"] or training.options.interval
     training.hooks.shifting = set(state.get("shifting", ()))
     training.clipping.load_norms(state)
     training.iteration = None if state.get("iteration") is None else Iteration(state["iteration"])
