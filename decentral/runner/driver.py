@@ -30,6 +30,7 @@ from decentral.kernels import cupy_settings
 from decentral.launcher import exits, launched
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.networks import tensors
 from decentral.preparation import sites
 from decentral.preparation.prepare import Loaded, closed_on_error, complete, load_problem
 from decentral.preparation.reading import Reading
