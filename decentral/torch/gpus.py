@@ -13,6 +13,7 @@ from torch import Tensor, cuda
 
 from decentral.kernels import gpu
 from decentral.networks.tensors import allocate
+from decentral.state import Array
 
 _selected: ContextVar[int | None] = ContextVar("gpu", default=None)
 _streams: dict[int, dict[Any, Any]] = defaultdict(dict)
@@ -64,11 +65,11 @@ class Download:
     def has_arrived(self) -> bool:
         return self._done is None or self._done.query()  # type: ignore[no-untyped-call]
 
-    def result(self) -> Tensor:
+    def result(self) -> Array:
         if self._done is not None:
             self._done.synchronize()
             self._done = None
-        return self._copy
+        return self._copy.numpy()
 
 
 def keep_for_current_stream(t: Tensor) -> None:

@@ -298,7 +298,7 @@ class Clipping:
         call, self._unsettled = self._unsettled, None
         if call is None:
             return
-        estimate = self._estimate_with_earlier(_message(call.sketch.result().numpy()), call.selection, call.now)
+        estimate = self._estimate_with_earlier(_message(call.sketch.result()), call.selection, call.now)
         self._return_common_norm(estimate, call.selection, call.now, wait=False, is_repeated=False)
         self._overflows.count(estimate.is_own_finite, estimate.is_any_finite)
         call.calls.record(call.parameters, estimate.norm, estimate.returned, call.max_norm)

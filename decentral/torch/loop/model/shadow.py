@@ -32,7 +32,7 @@ class Reading:
     stamps: list[tuple[int, int]]
 
     def result(self) -> Array:
-        return self.values.result().numpy().reshape(2, -1)  # type: ignore[no-any-return]
+        return self.values.result().reshape(2, -1)
 
 
 class Shadow:
