@@ -1,6 +1,7 @@
 /* Fused kernels for the passes of the primal-dual method. primal_dual.py defines them and describes their arguments;
  * inner_dual.py defines `inner_step` and `inner_pull`, and entry_gains.py `inner_gains`. `fold` makes the sketch of
- * torch/loop/optimizer/sketch.py: it adds entry k, with its sign, to entry (start + k) mod length, and multiplies by the factors.
+ * torch/loop/optimizer/sketch.py: it adds entry k, with its sign, to entry (start + k) mod length of a row of zeros, and then
+ * multiplies these by the weight and by the signs from `first_sign` on.
  *
  * The elementwise operations are those of the NumPy code, in its order; only the sums over a block are ordered differently.
  * Compile with -ffp-contract=off. Results depend neither on the vector width nor on the number of threads.
@@ -175,21 +176,22 @@ CLONES static void fold_rows(const float *restrict entries, const int8_t *restri
 }
 
 FUNCTION(fold) {
-    const float *entries, *factors;
+    const float *entries;
     const int8_t *signs;
-    float *out;
-    int64_t start, n = ANY, most = ANY, length = ANY;
-    TAKE(ARGUMENT('f', 0, entries, &n), ARGUMENT('b', 0, signs, &most), IN(start), ARGUMENT('f', 0, factors, &length),
-         ARGUMENT('f', WRITTEN, out, &length));
-    NEED(0 < length && length <= LONGEST_SKETCH, "out must have 1 to 1,024 entries");
-    NEED(n <= most && start >= 0, "give a sign for each entry, and a start that is not negative");
-    float sums[LONGEST_SKETCH] = {0};
+    float *terms;
+    int64_t start, weight, first_sign, row, n = ANY, most = ANY, rows = ANY, length = ANY;
+    TAKE(ARGUMENT('f', 0, entries, &n), ARGUMENT('b', 0, signs, &most), IN(start), IN(weight), IN(first_sign),
+         ARGUMENT('f', WRITTEN, terms, &rows, &length), IN(row));
+    NEED(0 < length && length <= LONGEST_SKETCH && 0 <= row && row < rows, "give a row of terms with 1 to 1,024 entries");
+    NEED(n <= most && 0 <= first_sign && first_sign <= most - length && start >= 0, "a sign or the start is out of range");
+    const int64_t filled = n < length ? n : length;
+    float sums[LONGEST_SKETCH];
+    memset(sums, 0, sizeof(float) * (size_t)filled);
     PyThreadState *state = n > SHORT ? PyEval_SaveThread() : NULL;
     fold_rows(entries, signs, sums, n, length);
     if (state) PyEval_RestoreThread(state);
-    const int64_t first = start % length;
-    for (int64_t i = first; i < length; i++) out[i] = sums[i - first] * factors[i];
-    for (int64_t i = 0; i < first; i++) out[i] = sums[i - first + length] * factors[i];
+    for (int64_t i = 0, at = start % length; i < filled; i++, at = at + 1 < length ? at + 1 : 0)
+        terms[row * length + at] = sums[i] * (float)(weight * signs[first_sign + at]);
     return done(call, none());
 }
 

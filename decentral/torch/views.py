@@ -1,10 +1,12 @@
 """Views of many tensors that a step needs again and again. To make them anew would take longer than to compute on them."""
 
+import ctypes
 import weakref
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -52,22 +54,23 @@ def forget_all() -> None:
 
 
 def borrowed(t: Tensor, order: tensors.Order, dtype: torch.dtype, device: torch.device) -> Array | None:
-    """Return `tensors.flat` as an array for the kernels, or None if that is None. The array need not keep t alive."""
+    """Return `tensors.flat` as an array for the kernels, or None if that is None. The array does not keep t alive."""
     vector: Tensor | None = t
     is_plain = type(t) is Tensor and t.layout is torch.strided and t.dtype is dtype and t.device == device
-    if order is not None or not is_plain or t.requires_grad or not t.is_contiguous():
+    if order is not None or not is_plain or not t.is_contiguous():
         vector = tensors.flat(t, order, dtype, device)
     if vector is None:
         return None
-    if vector.is_cuda:
-        return _array_at(vector.data_ptr(), vector.nbytes, dtype, device)
-    array: Array = vector.numpy().ravel()
-    return array if array.flags.aligned else None
+    return _array_at(vector.data_ptr(), vector.nbytes, dtype, device)
 
 
 @lru_cache(maxsize=1 << 13)
-def _array_at(address: int, nbytes: int, dtype: torch.dtype, device: torch.device) -> Array:
-    """PyTorch's allocator gives the gradients of each step the same few addresses on a GPU."""
+def _array_at(address: int, nbytes: int, dtype: torch.dtype, device: torch.device) -> Array | None:
+    """An allocator gives the gradients of each step mostly the same addresses."""
+    if address % dtype.itemsize:
+        return None
+    if device.type == "cpu":
+        return np.frombuffer((ctypes.c_char * nbytes).from_address(address), tensors.numpy_type(dtype))
     cupy = gpu.cupy()
     pointer = cupy.cuda.MemoryPointer(cupy.cuda.UnownedMemory(address, nbytes, None, device.index), 0)
     shape, strides = (nbytes // dtype.itemsize,), (dtype.itemsize,)

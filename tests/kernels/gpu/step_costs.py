@@ -48,7 +48,7 @@ def scaled_gpt2(monkeypatch):
 
 
 def forget_signs(monkeypatch):
-    for name in "_signs", "_combination", "_factors":
+    for name in "_signs", "_combination":
         monkeypatch.setattr(sketch, name, cache(getattr(sketch, name).__wrapped__))
 
 

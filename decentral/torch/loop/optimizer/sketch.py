@@ -79,10 +79,10 @@ def _fold_compiled(gradients: list[tuple[int, Tensor]]) -> Tensor:
     signs = _signs(CPU).numpy()
     entries = sum(map(Tensor.numel, [gradient for _, gradient in gradients]))
     most = len(gradients) + 2 * entries // tensors.CHUNK  # A complex number counts twice.
-    terms = np.empty((most, LENGTH), np.float32)
+    terms = np.zeros((most, LENGTH), np.float32)
     count = 0
-    for place, chunk in _arrays(gradients):
-        kernels.training.fold(chunk, signs, place[0], _factors(place), terms[count])
+    for (start, weight), chunk in _arrays(gradients):
+        kernels.training.fold(chunk, signs, start, weight, _hash(start) % tensors.CHUNK, terms, count)
         count += 1
     return torch.from_numpy(terms[:count])
 
@@ -134,14 +134,16 @@ def _signs(device: torch.device) -> Tensor:
 @lru_cache(maxsize=4)
 def _combination(places: tuple[Place, ...], device: torch.device) -> tuple[Tensor, Tensor]:
     """Return which sum of each chunk goes to each entry of the sketch, and the factor on it."""
-    columns = np.array([(np.arange(LENGTH) - start) % LENGTH for start, _ in places], np.int64)
-    factors = np.array(list(map(_factors, places)))
+    signs = _signs(CPU).numpy()
+    columns = np.empty((len(places), LENGTH), np.int64)
+    factors = np.empty((len(places), LENGTH), np.float32)
+    for row, (start, weight) in enumerate(places):
+        first = _hash(start) % tensors.CHUNK
+        columns[row] = (np.arange(LENGTH) - start) % LENGTH
+        factors[row] = float(weight) * signs[first : first + LENGTH]
     return torch.from_numpy(columns).to(device), torch.from_numpy(factors).to(device)
 
 
-@lru_cache(maxsize=1 << 14)
-def _factors(place: Place) -> Array:
-    """Return the factors on the sums of a chunk, by the entry of the sketch."""
-    start, weight = place
-    first = crc32(str(start).encode()) % tensors.CHUNK
-    return (weight * _signs(CPU)[first : first + LENGTH].float()).numpy()  # type: ignore[no-any-return]
+def _hash(start: int) -> int:
+    """Return the number that selects the signs on the sums of a chunk."""
+    return crc32(b"%d" % start)
