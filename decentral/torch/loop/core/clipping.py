@@ -430,7 +430,8 @@ class Clipping:
 
 
 def _scale(gradients: list[Tensor], factor: float) -> None:
-    if {gradient.dtype for gradient in gradients} == {torch.float32}:  # A CPU would convert a number for each tensor.
+    kinds = {(gradient.dtype, gradient.is_cpu) for gradient in gradients}
+    if kinds == {(torch.float32, True)}:  # PyTorch would convert a number for each tensor.
         torch._foreach_mul_(gradients, torch.tensor(factor, dtype=torch.float32, device="cpu"))
     else:
         torch._foreach_mul_(gradients, factor)
