@@ -225,8 +225,8 @@ def test_a_gap_in_each_epoch_keeps_the_optimum_of_all_data():
     model = scalar()
     optimizer, peers = joined(model, SGD, lr=0.05)
     with peers:
-        for _ in range(2):
-            pull(model, optimizer, 50 if RANK == 0 else 100)
+        for _ in range(3):
+            pull(model, optimizer, 70 if RANK == 0 else 100)
             mean = peers.average()[0].item()
         peers.close(average=False)
     assert [model[0].item(), mean] == pytest.approx([5 * LAST] * 2, abs=0.1)
