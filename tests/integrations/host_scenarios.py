@@ -17,7 +17,7 @@ from decentral.transport.watchdog import watch
 from tests.torch.host_scenarios import HOSTS, WORLD, on_host
 from tests.torch.models import RANK, row
 
-JOIN = {"parts": 2, "agent": "host"}
+JOIN = {"parts": 2, "agent": "host", "exchange": "neighbors"}
 DATA = [{"x": x} for x in torch.randn(128, 8, generator=torch.Generator().manual_seed(0))]
 
 

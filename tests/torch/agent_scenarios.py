@@ -157,7 +157,7 @@ def other_methods():
     overlap = {"algorithm": "primal-dual", "overlap": True}
     for keys in (
         {"algorithm": "pairs", "delay": True},
-        {"parts": 1},
+        {"graph": "ring"},
         {"exchange": "mean"},
         overlap,
         {"algorithm": "lead"},

@@ -132,7 +132,7 @@ def story(loop, keys, ranks, folder=None):
 
 def two_ranks_are_one_with_both_batches():
     """In the reference, each lane is a training of its own with the batches of whole hosts."""
-    exact = {"parts": 3, "compressor": "identity"}
+    exact = {"parts": 3, "compressor": "identity", "exchange": "neighbors"}
     methods = [
         exact | {"graph": "path"},
         exact | {"delay": 2},
@@ -169,7 +169,7 @@ def ddp_on_a_subgroup_divides_its_bytes():
     """Agents that span hosts divide nothing, so their state is like one of release 0.10.0."""
     decentral.torch.init_process_group()
     group, _ = torch.distributed.new_subgroups_by_enumeration([[host, host + HOSTS] for host in range(HOSTS)])
-    for keys in {"algorithm": "pairs"}, {"parts": 2, "compressor": "identity"}:
+    for keys in {"algorithm": "pairs"}, {"parts": 2, "compressor": "identity", "graph": "ring"}:
         ends, sent = [], []
         state = None
         for host in RANK, RANK % HOSTS:
