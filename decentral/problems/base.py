@@ -7,18 +7,16 @@ import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
 import numpy as np
 from msgspec import Struct
 
 from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
+from decentral.kernels.devices import Device
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Agents, Array
-
-if TYPE_CHECKING:
-    from decentral.kernels.devices import Device
 
 
 class OwnData(Struct, frozen=True, eq=False):

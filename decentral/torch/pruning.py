@@ -51,6 +51,9 @@ from decentral.storage.records import read_run_record, read_with_mean
 if TYPE_CHECKING:
     import torch
 
+type Module = torch.nn.Module
+type Tensor = torch.Tensor
+
 SHARE = 0.1
 """The score "stochria" sums this fraction of each row and column of a weight matrix."""
 SWAPS = 50
@@ -262,12 +265,8 @@ def check(method: str, sparsity: float | str) -> None:
 
 
 def prune(
-    model: "torch.nn.Module",
-    loader: Iterable[Any],
-    method: str = "wanda",
-    sparsity: float | str = 0.5,
-    skip: Sequence[str] = (),
-) -> "dict[str, torch.Tensor]":
+    model: Module, loader: Iterable[Any], method: str = "wanda", sparsity: float | str = 0.5, skip: Sequence[str] = ()
+) -> dict[str, Tensor]:
     """Prune the model's `torch.nn.Linear` layers in place, by setting weights to zero. This call is COLLECTIVE.
 
     Under mpirun, all ranks must have the same model, and each uses its own data. Weights inside
