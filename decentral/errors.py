@@ -37,9 +37,15 @@ PACKAGES = {"PIL": "pillow", "sklearn": "scikit-learn"} | dict.fromkeys(("matplo
 class DecentralError(Exception):
     """Base class of the errors that a user can fix. The command line prints them without a traceback."""
 
+    def __init__(self, *args: object):  # `inspect.signature` cannot read that of a built-in exception.
+        super().__init__(*args)
+
 
 class RunWarning(UserWarning):
     """A warning of a run, for example about step sizes that the method's theory does not cover."""
+
+    def __init__(self, *args: object):
+        super().__init__(*args)
 
 
 class ConfigError(DecentralError):

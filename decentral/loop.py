@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import numpy as np
 
@@ -26,28 +26,24 @@ from decentral.algorithms.abilities import (
     follow_step,
     nonsmooth_of,
 )
-from decentral.algorithms.base import compressor_of, open_choices, require_algorithm, with_formulas
+from decentral.algorithms.base import Algorithm, compressor_of, open_choices, require_algorithm, with_formulas
 from decentral.algorithms.checks import is_asynchronous
 from decentral.algorithms.choice import Choice
-from decentral.algorithms.run_length import UNLIMITED
+from decentral.algorithms.facts import Facts
+from decentral.algorithms.run_length import UNLIMITED, ResolvedRun
 from decentral.algorithms.schedule import Schedule
 from decentral.errors import ConfigError
+from decentral.estimators import Oracle
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
+from decentral.graph import Graph
+from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood import Neighborhood
+from decentral.problems import Problem
 from decentral.problems.neural import NeuralProblem, masked_entries, restore_masked
 from decentral.problems.on_device import evaluated
+from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.state import Agents, Array, aligned_copy, rows
-
-if TYPE_CHECKING:
-    from decentral.algorithms.base import Algorithm
-    from decentral.algorithms.facts import Facts
-    from decentral.algorithms.run_length import ResolvedRun
-    from decentral.estimators import Oracle
-    from decentral.graph import Graph
-    from decentral.graph.weights import MixingMatrix
-    from decentral.problems import Problem
-    from decentral.problems.sparse_coordinates import AnyCoordinates
 
 
 @dataclass(eq=False, frozen=True)

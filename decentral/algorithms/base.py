@@ -14,21 +14,19 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 import numpy as np
 
 from decentral.algorithms.compression_error import kept_share
+from decentral.algorithms.facts import Facts
 from decentral.algorithms.family import is_built_in, own_annotations
 from decentral.algorithms.search_range import SearchRange, parsed_range
-from decentral.compressors import Identity
+from decentral.compressors import Compressor, Identity
 from decentral.errors import ConfigError, unknown
+from decentral.estimators import Oracle
+from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import OptimizerRule
 from decentral.random import some_of
 from decentral.state import Agents, Array, Known
 
 if TYPE_CHECKING:
-    from decentral.algorithms.facts import Facts
-    from decentral.compressors import Compressor
-    from decentral.estimators import Oracle
-    from decentral.graph.weights import MixingMatrix
-
     Number = float
     Count = int
     Codec = Compressor

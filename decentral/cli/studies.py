@@ -25,7 +25,9 @@ from decentral.study.workers import work_off
 from decentral.transport import status
 
 if TYPE_CHECKING:
-    from pandas import DataFrame
+    import pandas
+
+type DataFrame = pandas.DataFrame
 
 
 def run_study(
@@ -39,7 +41,7 @@ def run_study(
     network: str | None = None,
     t_g: float | None = None,
     resume: bool = False,
-) -> "DataFrame":
+) -> DataFrame:
     """Run the unfinished runs of a study, as `decentral study` does, and return their results.
 
     Args:

@@ -16,6 +16,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from numpy.typing import ArrayLike, NDArray
 
 from decentral.errors import GraphError
 from decentral.graph.numbering import node_order
@@ -23,9 +24,9 @@ from decentral.graph.spectrum import DENSE, extremes, rounded
 
 if TYPE_CHECKING:
     import networkx as nx
-    from numpy.typing import ArrayLike, NDArray
 
-    Ints = NDArray[np.int64]
+type NetworkXGraph = nx.Graph
+Ints = NDArray[np.int64]
 
 EXACT_DIAMETER = 2000
 """The largest number of agents for which the diameter is computed exactly."""
@@ -174,7 +175,7 @@ class Graph:
             )
 
     @classmethod
-    def from_networkx(cls, graph: nx.Graph, name: str | None = None, order: str = "natural") -> Graph:
+    def from_networkx(cls, graph: NetworkXGraph, name: str | None = None, order: str = "natural") -> Graph:
         """Convert a NetworkX graph. Nodes are numbered in sorted order, or in their own order if they cannot be sorted.
 
         Strings are in natural order, with "n2" before "n10", as in a graph file. ``order="text"`` sorts them as text.
@@ -230,7 +231,7 @@ class Graph:
         """Set `names`, unless each name is the number of its agent."""
         self.names = None if all(name == str(i) for i, name in enumerate(names)) else tuple(names)
 
-    def to_networkx(self) -> nx.Graph:
+    def to_networkx(self) -> NetworkXGraph:
         """Return a NetworkX graph with nodes 0 … N−1 and their attributes, among them ``pos`` if positions are known."""
         import networkx as nx
 

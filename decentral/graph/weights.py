@@ -12,21 +12,18 @@ import math
 from annotationlib import Format
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
+from numpy.typing import ArrayLike, NDArray
 
 from decentral import logs
 from decentral.errors import GraphError, nearest, need, unknown
 from decentral.graph.effective import effective_neighbors
+from decentral.graph.graph import Graph
 from decentral.graph.spectrum import extremes, rounded, sums
 
-if TYPE_CHECKING:
-    from numpy.typing import ArrayLike, NDArray
-
-    from decentral.graph.graph import Graph
-
-    Floats = NDArray[np.float64]
+Floats = NDArray[np.float64]
 
 log = logs.Logger(__name__)
 FASTEST = 100

@@ -2,10 +2,11 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
+from decentral.compressors import Compressor
 from decentral.compressors.identity import Identity
 from decentral.errors import ConfigError, NonFiniteError, listed
 from decentral.neighborhood.error_tally import ErrorTally, squared_norms
@@ -13,9 +14,6 @@ from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Arcs, Array, Known
-
-if TYPE_CHECKING:
-    from decentral.compressors import Compressor
 
 # These are plain integers because arithmetic on an enumeration is slow.
 PURPOSE = {"agents": int(Purpose.AGENT_MESSAGE), "arcs": int(Purpose.ARC_MESSAGE)}

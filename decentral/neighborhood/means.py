@@ -3,10 +3,11 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
+from decentral.compressors import Compressor
 from decentral.neighborhood.coded_mean import encodable, in_order, sum_decoded
 from decentral.neighborhood.encoding import IDENTITY, PURPOSE
 from decentral.neighborhood.error_tally import squared_norms
@@ -15,9 +16,6 @@ from decentral.neighborhood.message import Message
 from decentral.neighborhood.traffic import HEADER, Traffic
 from decentral.random import Key
 from decentral.state import Agents, Array
-
-if TYPE_CHECKING:
-    from decentral.compressors import Compressor
 
 Pending = Callable[[], Array]
 """A function that waits for an array, and returns it."""

@@ -21,20 +21,18 @@ neighbors' values is an array of known rows, from which the disagreement Σ_j w_
 
 import hashlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral.compressors.base import PIECE
+from decentral.graph import Graph
+from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood.coded_mean import CodedMean, rounded_mean
 from decentral.neighborhood.encoding import IDENTITY
 from decentral.neighborhood.exchange import Exchanges
 from decentral.neighborhood.means import Means
 from decentral.state import Agents, Array, Known
-
-if TYPE_CHECKING:
-    from decentral.graph import Graph
-    from decentral.graph.weights import MixingMatrix
 
 
 class Neighborhood(Exchanges, Means):

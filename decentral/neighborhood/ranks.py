@@ -25,7 +25,10 @@ from decentral.transport.watchdog import watch
 if TYPE_CHECKING:
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
-    from decentral.transport.mpi import Comm
+    from decentral.transport import mpi as _mpi
+
+type Comm = _mpi.Comm
+"""A communicator of mpi4py. The alias is lazy, because importing that package starts MPI."""
 
 log = logs.Logger(__name__, stderr=True)
 

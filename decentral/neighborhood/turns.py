@@ -4,20 +4,18 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from copy import copy
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral.errors import ConfigError
+from decentral.graph import Graph
+from decentral.graph.weights import MixingMatrix
+from decentral.kernels.devices import Device
 from decentral.neighborhood.layout import Layout
+from decentral.neighborhood.meter import Meter
 from decentral.neighborhood.unreliable import Unreliable, failures, on_working_edges, unchanged
 from decentral.state import Agents, Arcs, Array
-
-if TYPE_CHECKING:
-    from decentral.graph import Graph
-    from decentral.graph.weights import MixingMatrix
-    from decentral.kernels.devices import Device
-    from decentral.neighborhood.meter import Meter
 
 
 class Turns(Layout):

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -37,7 +37,7 @@ from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
-from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
+from decentral.neighborhood.ranks import Comm, Ranks, binding_warning, kernel_threads
 from decentral.preparation import (
     checks,
     communication,
@@ -62,9 +62,6 @@ from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.run_record import AttemptEntry
 
-if TYPE_CHECKING:
-    from decentral.transport.mpi import Comm
-
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
 """With at least this many samples per parameter, the optimum of a subsample is a good start for finding F*."""
@@ -74,7 +71,7 @@ MAX_CURVATURE = 1e100
 def setup(
     experiment: Experiment | str | Path | dict[str, Any],
     *,
-    ranks: "Ranks | Comm | None" = None,
+    ranks: Ranks | Comm | None = None,
     say: logs.Say | None = None,
     checkpoint: Checkpoint | None = None,
     optimum: bool = True,

@@ -8,13 +8,14 @@ nonconvex-logistic     the same with r(x) = λ Σ_k x_k²/(1 + x_k²) in place o
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from numbers import Real
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 
 from decentral import kernels
 from decentral.errors import ConfigError, ProblemError, listed
 from decentral.kernels.csr import squared_norms
+from decentral.kernels.devices import Device
 from decentral.problems import sides, tiles
 from decentral.problems.base import (
     Problem,
@@ -34,9 +35,6 @@ from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.problems.penalty import convexity_of_ridge, penalized, ridge_gradient
 from decentral.problems.sides import column_sums, row_dots
 from decentral.state import Agents, Array, Samples
-
-if TYPE_CHECKING:
-    from decentral.kernels.devices import Device
 
 PART = 1 << 18
 """Metrics and Hessians are computed in chunks of X with this many entries, which fit in the cache."""

@@ -8,16 +8,18 @@ import shlex
 import tomllib
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, NewType, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, NewType, NotRequired, TypedDict, Union, get_args, get_origin
 
 import msgspec
 from msgspec import Struct
 
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest, nearest_key, unknown, unknown_key
 from decentral.registry import objects, own_files
+from decentral.registry.type_hints import type_hints
 
 _registries: list[Registry] = []
 
@@ -130,9 +132,11 @@ def construct[T](kind: type[T], values: dict[str, Any], where: str, name: str = 
                 message += f". If it is a parameter of the component that [{where}] selects, set {where}.params.{key}"
             raise ConfigError(message)
     try:
-        return msgspec.convert(values, kind)
+        if not dataclasses.is_dataclass(kind):
+            return msgspec.convert(values, kind)
+        converted = msgspec.convert(values, _keys_as_dict(kind))
     except msgspec.ValidationError as error:
-        hints = get_type_hints(kind)
+        hints = _key_types(kind)
         whole = {
             key: int(v)
             for key, v in values.items()
@@ -141,6 +145,33 @@ def construct[T](kind: type[T], values: dict[str, Any], where: str, name: str = 
         if whole:  # TOML reads 1e3 as a float, but it is accepted as an integer
             return construct(kind, {**values, **whole}, where, name)
         raise ConfigError(_validation_message(error, kind, values, where)) from None
+    for field in dataclasses.fields(kind):  # Without its type, a key would get a list, and a compressor is hashed.
+        if isinstance(field.default, tuple) and isinstance(converted.get(field.name), list):
+            converted[field.name] = tuple(converted[field.name])
+    try:
+        return kind(**converted)
+    except DecentralError:
+        raise
+    except (TypeError, ValueError) as error:  # A user's class checks its values.
+        raise ConfigError(f"{where}: {error}") from None
+
+
+def _key_types(kind: type[Any]) -> dict[str, Any]:
+    """Return the type of each field, without its role. One that only a type checker imports allows any value."""
+    hints = type_hints(kind)
+    return {key: get_args(hint)[0] if get_origin(hint) is Annotated else hint for key, hint in hints.items()}
+
+
+@cache
+def _keys_as_dict(kind: type[Any]) -> Any:
+    """Return the keys of a dataclass as a TypedDict. Given the class, msgspec would evaluate all its annotations."""
+    hints = type_hints(kind)
+    keys = {}
+    for field in dataclasses.fields(kind):
+        has_default = field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
+        if field.init:
+            keys[field.name] = NotRequired[hints[field.name]] if has_default else hints[field.name]
+    return TypedDict("Keys", keys)  # type: ignore[operator]
 
 
 def _is_integral(value: Any) -> bool:
@@ -154,7 +185,7 @@ def _validation_message(error: Exception, kind: type[Any], values: dict[str, Any
     place = re.search(r"at `\$\.(\w+)", str(error))
     if place is None:  # the error names no key
         return f"{where}: {error}"
-    key, given, hint = place[1], values[place[1]], get_type_hints(kind)[place[1]]
+    key, given, hint = place[1], values[place[1]], _key_types(kind)[place[1]]
     if isinstance(given, dict) and get_origin(hint) is dict:  # report only the invalid entry of the table
         hint = get_args(hint)[1]
         inner = next(name for name, value in given.items() if not _fits(value, hint))

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -28,7 +28,7 @@ from decentral.experiment.schema import with_essence
 from decentral.experiment.site_files import SiteTable
 from decentral.launcher import exits, launched
 from decentral.loop import Setup
-from decentral.neighborhood.ranks import Ranks
+from decentral.neighborhood.ranks import Comm, Ranks
 from decentral.networks import tensors
 from decentral.preparation import sites
 from decentral.preparation.prepare import Loaded, closed_on_error, complete, load_problem
@@ -59,9 +59,6 @@ from decentral.transport import finalization, watchdog
 from decentral.transport.exclusive import exclusively
 from decentral.transport.overhead import SETUP, Overhead
 
-if TYPE_CHECKING:
-    from decentral.transport.mpi import Comm
-
 log = logs.Logger(__name__)
 
 
@@ -71,7 +68,7 @@ def run(
     force: bool = False,
     resume: bool = False,
     watch: Watch | None = None,
-    ranks: "Ranks | Comm | None" = None,
+    ranks: Ranks | Comm | None = None,
     try_remedies: bool = True,
     accept_changes: bool = False,
 ) -> Outcome:

@@ -83,3 +83,39 @@ def test_a_state_and_a_loss_import_their_types_for_type_checking(tmp_path, monke
     assert decentral.run(experiment).status == "finished"
     with pytest.raises(ConfigError, match="problem.margin = .wide.: give a number"):
         decentral.configure(**job, problem={"name": "typed.py:Loss", "margin": "wide"})
+
+
+TYPED_KEYS = """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+from decentral.algorithms import LEAD
+from decentral.compressors import Quantize
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+@dataclass(frozen=True)
+class Method(LEAD):
+    milestones: Sequence[int] = ()
+
+@dataclass(frozen=True)
+class Compressor(Quantize):
+    layers: Sequence[int] = ()
+    def __post_init__(self):
+        if 0 in self.layers:
+            raise ValueError("a layer is empty")
+"""
+
+
+@pytest.mark.parametrize("first_line", ["", "from __future__ import annotations"])
+def test_the_keys_of_a_method_and_a_compressor_may_have_such_types(tmp_path, monkeypatch, first_line):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "typed.py").write_text(first_line + TYPED_KEYS)
+    job = {"graph": "path:2", "rounds": 1, "algorithm": {"name": "typed.py:Method", "milestones": [3]}}
+    experiment = decentral.configure(**job, step_size=0.1, compressor={"name": "typed.py:Compressor", "layers": [2]})
+    method, _ = experiment.method()
+    assert (method.milestones, method.compressor.layers) == ((3,), (2,))
+    assert decentral.run(experiment).status == "finished"
+    with pytest.raises(ConfigError, match="algorithm.step_size = .wide.: give a number"):
+        decentral.configure(**job, step_size="wide")
+    with pytest.raises(ConfigError, match="algorithm.compressor: a layer is empty"):
+        decentral.configure(**job, compressor={"name": "typed.py:Compressor", "layers": [0]})

@@ -22,7 +22,9 @@ from decentral.report.tables.verdict import main_cost
 from decentral.report.wording import aim_in_words, how_counted, how_timed
 
 if TYPE_CHECKING:
-    from matplotlib.figure import Figure
+    import matplotlib.figure
+
+type Figure = matplotlib.figure.Figure
 
 MOST_GRAPHS, MOST_METHODS = 80, 24
 
@@ -37,7 +39,7 @@ def heat_map(
     at: str | None = None,
     network: str | None = None,
     t_g: float | None = None,
-) -> "Figure":
+) -> Figure:
     """Draw methods against graphs, with the cost in each cell and a frame around the best method of each graph.
 
     Costs within 5 % of the best are framed too. A run that missed the target shows what it had spent, as in "> 15.2 kB".

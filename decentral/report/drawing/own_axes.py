@@ -27,7 +27,9 @@ from decentral.report.tables.rows import Row
 from decentral.report.tables.verdict import main_cost
 
 if TYPE_CHECKING:
-    from matplotlib.axes import Axes
+    import matplotlib.axes
+
+type Axes = matplotlib.axes.Axes
 
 OF_COSTS = {"agents": "the number of agents", "gap": "the graph", "properties": "a setting"}
 """The figures of the cost to reach the target, and what must vary for each."""
@@ -38,7 +40,7 @@ INSIDE = 6  # entries of a legend that has room inside the axes
 def draw(
     figure: str,
     runs: Source | Iterable[Source],
-    ax: "Axes | Sequence[Axes]",
+    ax: Axes | Sequence[Axes],
     *,
     to: Mapping[str, float] | None = None,
     cost: str = "",

@@ -24,7 +24,9 @@ from decentral.report.tables.recorded import recorded_cause
 __all__ = ["by_run", "frame_of", "results", "to_csv", "to_json"]
 
 if TYPE_CHECKING:
-    from pandas import DataFrame
+    import pandas
+
+type DataFrame = pandas.DataFrame
 
 GRAPH = ("agents", "edges", "degree_min", "degree_max", "diameter", "gap", "effective_neighbors")
 
@@ -195,7 +197,7 @@ def results(
     metrics: Sequence[str] = (),
     network: str | None = None,
     t_g: float | None = None,
-) -> "DataFrame":
+) -> DataFrame:
     """Return a pandas.DataFrame with one row per run: the varied keys, the status, and its costs or metrics.
 
     Args:

@@ -5,7 +5,7 @@ decentral.predict("results/people-1a2b3c4d", rows)      # array(['rich', 'poor',
 
 import warnings
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
@@ -20,15 +20,13 @@ from decentral.problems.base import softmax
 from decentral.runner.models.linear_model import LOGISTIC, classes_of, require_scaling
 from decentral.runner.models.model_choice import folder_of
 from decentral.runner.models.stored_experiment import stored_experiment
+from decentral.runner.outcome import Outcome
 from decentral.state import Array
 from decentral.storage.records import read_run_record, read_with_mean
 from decentral.storage.run_record import DataFacts
 
-if TYPE_CHECKING:
-    from decentral.runner.driver import Outcome
 
-
-def predict(run: "Outcome | str | Path", rows: Any, *, probabilities: bool = False) -> Array:
+def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False) -> Array:
     """Predict the class or the target of each row, with the average of the agents' final models.
 
     Args:
