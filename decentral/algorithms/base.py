@@ -329,7 +329,7 @@ class Algorithm(Protocol):
 
 
 def with_defaults(method: Any) -> Any:
-    """Return the method. Pickles from before 0.20.0 call this for a class that did not derive from `Algorithm`."""
+    """Return the method. Old pickles call this for a class that did not derive from `Algorithm`."""
     return method
 
 

@@ -148,7 +148,7 @@ def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
 
 def _extrapolate(state: Any, history: History, hood: Neighborhood) -> None:
     """Apply (2) with its safeguards, once the history has the newest block."""
-    if history.positions is None:  # The checkpoint is from before 0.18.0.
+    if history.positions is None:  # An old checkpoint lacks them.
         history.positions = _consecutive(state.x)
     products = hood.take(history.products[0])
     positions = np.append(hood.take(history.positions[0, 1:]), 1.0)

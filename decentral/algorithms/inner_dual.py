@@ -38,7 +38,7 @@ class OptimizerState(Protocol):
 
     Attributes:
         v, raw: They are None with SGD.
-        divisor: T of the last gain, (n, 1). It is None in a run of a release up to 0.9.0, which has no `SLOWEST_FALL`.
+        divisor: T of the last gain, (n, 1). It is None in an old run, which has no `SLOWEST_FALL`.
     """
 
     x: Agents

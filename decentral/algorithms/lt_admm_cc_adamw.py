@@ -353,7 +353,7 @@ class LTADMMCCInner(WithReplicas):
         check_parts(self.parts)
         normalize_delay(self)
         object.__setattr__(self, "dual_step", auto(self.dual_step, DUAL_STEP / exchanges_in_flight(self)))
-        # Runs of releases up to 0.4.0 have the recursion of mixing_step = 0.
+        # Runs with `Former.NO_INNER_MIXING` have the recursion of mixing_step = 0.
         if not 0 <= auto(self.mixing_step, 0.0) < inf:
             raise ConfigError(
                 f'algorithm.mixing_step = {self.mixing_step}: give a finite number, at least 0, or "auto"'

@@ -115,7 +115,7 @@ def load(
 
 
 def load_with_first_reader(*, seed: int, fallback: str | None = None, **parameters: Any) -> Dataset:
-    """Load the data "file" as version 0.1.0 did; see `reader_migration`. No column is matched to node names."""
+    """Load the data "file" as under `Former.FIRST_READERS`; see `reader_migration`. No column is matched to node names."""
     return _load("file", seed, None, fallback, parameters, "", None, with_first_reader=True)
 
 

@@ -1,8 +1,8 @@
-"""Read a data file as version 0.1.0 did, to resume runs that it started.
+"""Read a data file as the first release did, to resume runs that it started.
 
 A digest covers the bytes of a file but not how they are read, and a run can resume only with the same rows and features.
 Here a column "agent" is a feature, "NA" may be a class, and a first line with a number is a sample unless the
-configuration names a column. The file is not validated again, because version 0.1.0 accepted the same bytes.
+configuration names a column. The file is not validated again, because that release accepted the same bytes.
 """
 
 import csv

@@ -20,12 +20,13 @@ from decentral.data.text_columns import Dialect, TextSource
 from decentral.data.typed_columns import TypedSource, arrow_source
 from decentral.data.typed_table import TRUTH, Column, Kind, is_marker, is_number
 from decentral.errors import DataError
+from decentral.releases import Former
 
-READER = "0.19.0"
+READER = Former.FLAT_LISTING.release
 """What a checkpoint records if data.reader is not set. It is the last version that has changed the reading of tables."""
-FLAT_READER = "0.19.0"
+FLAT_READER = Former.FLAT_LISTING.release
 """The value of data.reader that changes only the listing of images. The digest of a run covers that listing in its place."""
-LENIENT_READER = "0.16.0"
+LENIENT_READER = Former.LENIENT_TABLES.release
 """The value of data.reader with which doubts are no reason to refuse a table, or to leave out a part of it."""
 SUMMARY = re.compile(r"(?i)(grand |sub)?(total[se]?|sum|summe|suma|somme|gesamt|razem|average|mean) ?:?")
 IDENTIFIER = re.compile(
@@ -35,16 +36,16 @@ WINDOWS = {0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) 
 """Maps the bytes that "surrogateescape" preserves, because they are not UTF-8, to their Windows-1252 characters."""
 
 
-class Rules019(Rules):
+class FlatListing(Rules):
     lists_subfolders = False
 
 
-class Rules018(Rules019):
+class UncheckedLastRow(FlatListing):
     checks_last_row = False
 
 
-class Rules017(Rules019):
-    """Version 0.17.0 guessed totals in text and workbooks, and row numbers at each site. What it accepted is not checked again."""
+class GuessedTotals(FlatListing):
+    """`Former.GUESSED_TOTALS`. What that release accepted is not checked again."""
 
     refuses_names = False
 
@@ -87,8 +88,8 @@ class Rules017(Rules019):
         return Counters(left_out[: len(features) - 1])
 
 
-class Rules016(Rules019):
-    """Up to version 0.16.0, totals were samples, row numbers were features, and every mark was a decimal one."""
+class LenientTables(FlatListing):
+    """`Former.LENIENT_TABLES`."""
 
     refuses_names = False
     finds_agents_beside_y = False
@@ -135,8 +136,8 @@ class Rules016(Rules019):
         return column.kind is Kind.CELLS or bool(column.values)
 
 
-class Rules02(Rules016):
-    """In version 0.2.0 an index was a feature, and the types of a Parquet file were ignored."""
+class IndexAsFeature(LenientTables):
+    """`Former.INDEX_AS_FEATURE`."""
 
     def index(self, source: Source) -> set[int]:
         return set()
@@ -146,11 +147,11 @@ class Rules02(Rules016):
 
 
 EARLIER = {
-    "0.2.0": Rules02(),
-    LENIENT_READER: Rules016(),
-    "0.17.0": Rules017(),
-    "0.18.0": Rules018(),
-    FLAT_READER: Rules019(),
+    Former.INDEX_AS_FEATURE.release: IndexAsFeature(),
+    LENIENT_READER: LenientTables(),
+    Former.GUESSED_TOTALS.release: GuessedTotals(),
+    Former.UNCHECKED_LAST_ROW.release: UncheckedLastRow(),
+    FLAT_READER: FlatListing(),
 }
 
 
@@ -165,7 +166,7 @@ def rules_of(reader: Any) -> Rules:
 
 
 def refuse_totals_in_copy(raw: Raw, path: Path) -> None:
-    """Check a frame that a version up to 0.17.0 has copied as arrays. New runs in its folder still find that copy."""
+    """Check a frame that an earlier release has copied as arrays. New runs in its folder still find that copy."""
     if not raw.columns or not re.fullmatch(r"data-[0-9a-f]{16}\.npz", path.name):
         return
     arrays = [*lazy.loaded(raw.X).T, *([raw.labels] if raw.labels.dtype.kind in "iuf" else [])]

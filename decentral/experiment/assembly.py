@@ -79,7 +79,7 @@ class Data(Struct, eq=False):
 
     Attributes:
         shares: If each agent has its own file, the summary of all sites. `dataset` then has only this rank's rows.
-        first_reader: Whether the file was read as version 0.1.0 did; see `data.first_reader`.
+        first_reader: Whether the file was read as under `Former.FIRST_READERS`.
         coordinates: With problem.precondition, those in which the losses get the samples.
         weight_factors: With data.sample_weight, the factor on the weights of each agent, by its id.
         l2: For a linear model, the value of problem.l2 in the original coordinates.
@@ -122,7 +122,7 @@ class Data(Struct, eq=False):
         Args:
             parts: The result of `parts` on another rank, which has already validated and split the data.
             graph: The graph whose nodes the data may refer to by name. By default the agents have only numbers.
-            first_reader: Whether to read a file and assign its rows as version 0.1.0 did.
+            first_reader: Whether to read a file and assign its rows as under `Former.FIRST_READERS`.
             on_demand: Whether large samples may stay on disk.
         """
         table = own_data.with_intercept(experiment, named(experiment.data, "data"))

@@ -1,4 +1,4 @@
-"""The path by which an `Outcome` that 0.14.0 has pickled names these classes."""
+"""The path by which the old pickle of an `Outcome` names these classes."""
 
 from decentral.algorithms.choice import Origin, Source
 

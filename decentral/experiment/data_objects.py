@@ -67,9 +67,7 @@ def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
         ]
     chosen = [position for position in range(len(source.first)) if position not in dropped]
     copy = table_files.arrays_of_copy(source, chosen)
-    if not _path(
-        copy, out, ".table"
-    ).exists():  # Version 0.17.0 kept no captions, and its runs are found by their copy.
+    if not _path(copy, out, ".table").exists():  # An old copy has no captions, and names the folders of its runs.
         copy |= table_files.captions_of_copy(source, chosen)
     return _saved(copy, keys, out, ".table")
 

@@ -1,4 +1,4 @@
-"""Find the copy that a version up to 0.16.0 has made of a frame. It was CSV text, and its digest names the run's folder."""
+"""Find the copy that an earlier release has made of a frame. It was CSV text, and its digest names the run's folder."""
 
 from hashlib import sha256
 from pathlib import Path

@@ -53,7 +53,7 @@ def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Ex
             problem["l2"] = AUTO
         if problems.can_precondition(problem):
             problem[PRECONDITION] = written.get(PRECONDITION, AUTO)
-        elif problem["name"] not in problems.LINEAR:  # Without the key, a stored run is taken for one of 0.18.0.
+        elif problem["name"] not in problems.LINEAR:  # Without the key, a stored run has `Former.PLAIN_COORDINATES`.
             problem[PRECONDITION] = False
     if objective == BY_FORMAT:
         problem = without_automatic_scaling(problem)
@@ -61,14 +61,14 @@ def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Ex
 
 
 def without_automatic_scaling(problem: dict[str, Any]) -> dict[str, Any]:
-    """Return a table [problem] as 0.17.0 had it, which never preconditioned `l1` or `box`."""
+    """Return a table [problem] for the objective `BY_FORMAT`, which never preconditions `l1` or `box`."""
     if problem["name"] not in problems.LINEAR or not problems.has_nonsmooth_term(problem):
         return problem
     return {key: value for key, value in problem.items() if key != PRECONDITION or value is True}
 
 
 def as_benchmark(e: Experiment) -> Experiment:
-    """Return the experiment with the objective "benchmark", which all data had up to 0.16.0. It has that release's digest."""
+    """Return the experiment with the objective "benchmark"."""
     data = e.data
     if data.get("weighting") == "equal" or data.get("intercept") == PENALIZED:
         data = copy(data)  # It may hold the samples of this rank.

@@ -23,15 +23,7 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
-from decentral.experiment import (
-    auto_rounds,
-    default_length,
-    factors,
-    inputs_migration,
-    objective_migration,
-    own_data,
-    written,
-)
+from decentral.experiment import auto_rounds, default_length, factors, meanings, own_data, written
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
@@ -41,7 +33,6 @@ from decentral.kernels import devices
 from decentral.kinds import kind_of
 from decentral.registry import construct, named
 from decentral.registry.first_keys import drop_new_defaults
-from decentral.roles import flat
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import RunRecord
 from decentral.text_files import open_text
@@ -74,28 +65,14 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
     """
     table = read(path)
     overrides = list(overrides)
-    is_stored = Path(path).name == "config.toml" and Path(path).with_name("run.json").is_file()
-    if is_stored:
-        objective_migration.state_objective(table)
+    if Path(path).name != "config.toml" or not Path(path).with_name("run.json").is_file():
+        return parse(table, overrides, Path(path).stem, say)
+    meanings.state_objective(table)
     experiment = parse(table, overrides, Path(path).stem, say)
-    if is_stored and problems.PRECONDITION not in table.get("problem", {}):
-        experiment = objective_migration.as_in_0_18(experiment)
-    if is_stored:
-        return _as_recorded(experiment, table, overrides, Path(path).parent)
-    return experiment
-
-
-def _as_recorded(e: Experiment, table: dict[str, Any], overrides: list[Override], folder: Path) -> Experiment:
-    """Add what only the run.json beside a stored configuration tells."""
-    try:
-        record = read_run_record(folder)
-    except DecentralError:  # The configuration of a damaged run is still valid.
-        return e
-    e = _with_recorded_origins(e, table, overrides, record)
-    has_same_path = e.data.get("path") == flat(table).get("data.path")
-    if has_same_path and inputs_migration.is_of_0_19(record):
-        return inputs_migration.with_flat_listing(e)
-    return e
+    record = RunRecord()
+    with suppress(DecentralError):  # The configuration of a damaged run is still valid.
+        record = read_run_record(Path(path).parent)
+    return meanings.of_stored_file(_with_recorded_origins(experiment, table, overrides, record), table, record)
 
 
 def _with_recorded_origins(
@@ -206,7 +183,7 @@ def parse(
     for section, key in SHORT.items():
         if isinstance(content.get(section), str):
             content[section] = {key: content[section]}
-    objective_migration.replace_defaults(content)
+    meanings.replace_defaults(content)
     messages = list(override(content, overrides))
     content = with_expanded_paths(content)
     _check_top_level(content)

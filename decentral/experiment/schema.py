@@ -34,6 +34,7 @@ from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS, TEST_GROUPS, WORST
 from decentral.registry import from_here, named
 from decentral.registry.first_keys import drop_new_defaults
+from decentral.releases import Former
 from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
 
@@ -97,21 +98,21 @@ BENCHMARK: Final = "benchmark"
 POOLED: Final = "pooled"
 OBJECTIVES = (problems.AUTO, POOLED, BENCHMARK)
 """The values of data.objective; see `own_data`."""
-BY_FORMAT: Final = "0.17.0"
-"""The objective of a run that this release began on a user's data; see `objective_migration`."""
+BY_FORMAT: Final = Former.OBJECTIVE_BY_FORMAT.release
+"""The stored objective of a run that began with that behavior on a user's data; see `meanings`."""
 LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
 """The declaration of algorithm.label, which no class has as a field."""
 
 
 def once_implied(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return how earlier releases wrote the keys that ask for what they did unasked. None stands for no key."""
-    implied = _linear_loss_of_0_18(settings)
+    implied = _implied_for_own_loss(settings)
     if settings.get("data.reader") == FLAT_READER:
         implied["data.reader"] = None
     return implied
 
 
-def _linear_loss_of_0_18(settings: Mapping[str, Any]) -> dict[str, Any]:
+def _implied_for_own_loss(settings: Mapping[str, Any]) -> dict[str, Any]:
     intercept = settings.get("data.intercept")
     if settings.get("problem.name") in problems.NAMES or settings.get("problem.precondition") is not False:
         return {}
@@ -242,7 +243,7 @@ class Experiment(Top, frozen=True, dict=True):
     sweep: Annotated[list[str], Role.FROM_THE_START] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        if self.objective == "0.16.0":  # A pickle of 0.17.0 has its key `defaults` in this place.
+        if self.objective == Former.BENCHMARK_OBJECTIVE.release:  # An old pickle has its key `defaults` in this place.
             force_setattr(self, "objective", BENCHMARK)
         starts.check(self.x0)
         check_sweep(self.sweep)
@@ -318,7 +319,7 @@ class Experiment(Top, frozen=True, dict=True):
     def roles(self) -> Roles:
         """The roles of this configuration's keys. The keys that a user's class adds have that of their table."""
         roles = Roles({**declared(Experiment), **self.kind.roles})
-        # It changes the coordinates of a new run, and a checkpoint has its own. Up to 0.17.0 no digest had it.
+        # It changes the coordinates of a new run, and a checkpoint has its own. Only the newer objectives hash it.
         is_hashed = self.objective in (problems.AUTO, POOLED) and self.data.get("fewest_rows") != sites.FEWEST_ROWS
         roles["data.fewest_rows"] = Declaration(Role.EXECUTION, Hashed.IN_DIGEST if is_hashed else Hashed.NOWHERE)
         roles["data.encoding"] = Declaration(Role.EXECUTION, Hashed.IN_DIGEST)  # A stopped run may name it later.
@@ -451,7 +452,9 @@ class Experiment(Top, frozen=True, dict=True):
         table = self.table()
         for key in self.roles.outside(Hashed.IN_DIGEST):
             put(table, key, None)
-        table |= {key: value for key, value in table.pop("transport").items() if value}  # as 0.1.0 hashed `patience`
+        table |= {
+            key: value for key, value in table.pop("transport").items() if value
+        }  # It is hashed at the top level.
         table["device"] = table["device"].partition(":")[0]
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]

@@ -25,6 +25,7 @@ from decentral.networks.task_shares import Share, labels_of, site_share, test_so
 from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_device
 from decentral.problems.neural import optimizer_rule_of
 from decentral.registry import named
+from decentral.releases import Former
 from decentral.storage.run_record import DataFacts, Holding
 
 if TYPE_CHECKING:
@@ -135,8 +136,8 @@ class TaskKind(ModuleKind):
         super().prepare(problem, e, ranks, device)
 
     def continue_run_of(self, version: str, problem: TaskProblem) -> None:
-        """Up to 0.17.0, a mean of the sites' scores had the score's own name. Traces and configurations hold that."""
-        if version.startswith("0.") and int(version.split(".")[1]) < 18:
+        """Traces and configurations hold the names of the scores."""
+        if Former.UNMARKED_SITE_MEANS.holds_in(version):
             problem.marks_site_means = False
 
     def initializes_by_seed(self, e: Configuration) -> bool:

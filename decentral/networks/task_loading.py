@@ -16,9 +16,11 @@ if TYPE_CHECKING:
 
 OBJECT = "object-"
 """With a digest after it, this is the value of `problem.task` for a Task that was given from Python."""
+TASK_OBJECT = "the Task object"
+"""Under this description, a run that keeps the `former_name` of its task records the present one."""
 _objects: dict[str, Task] = {}
 _present_names: dict[str, str] = {}
-"""For each name that releases up to 0.19.0 gave to a Task object, the one that it stands for."""
+"""For each `former_name` of a Task object, the one that it stands for."""
 
 
 def register(task: Task) -> str:
@@ -31,7 +33,7 @@ def register(task: Task) -> str:
 
 
 def former_name(name: str) -> str:
-    """Return the name that releases up to 0.19.0 gave to a Task object, and let it stand for this one from now on."""
+    """Return the name of a Task object under `Former.SHORT_TASK_NAMES`, and let it stand for this one from now on."""
     former = "-".join(name.split("-")[:2])
     if former != name and name in _objects:
         _objects[former] = _objects[name]

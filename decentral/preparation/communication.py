@@ -18,6 +18,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.networks.tensors import import_torch, share_with_torch
 from decentral.preparation import checks
+from decentral.releases import Former
 from decentral.timing.rates import Rates
 
 if TYPE_CHECKING:
@@ -85,7 +86,8 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
     if graph.order == "natural" and "order" not in e.graph.params and (matrix or e.faults) and not e.gone:
         log.warning(
             f"{'graph.weights' if matrix else 'faults'} refers to agents by number. The nodes of {graph.name} are numbered in "
-            'natural order, and version 0.1.0 sorted them as text: set graph.params.order = "natural" or "text"'
+            f"natural order, and version {Former.FIRST_READERS.release} sorted them as text: "
+            'set graph.params.order = "natural" or "text"'
         )
 
 

@@ -21,6 +21,7 @@ from decentral.experiment.assembly import build_graph
 from decentral.experiment.graphs import topologies
 from decentral.graph import Graph
 from decentral.neighborhood.ranks import Ranks
+from decentral.releases import Former
 from decentral.storage.checkpoint import Checkpoint, kept
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import GraphFacts
@@ -55,8 +56,8 @@ class StoredGraph:
 
         folder, graph, lost = ranks.share(read_entries)
         facts = GraphFacts.of(graph)
-        version = checkpoint and checkpoint.first_version
-        is_first_version = facts.read is None if facts else version == "0.1.0"
+        version = checkpoint.first_version if checkpoint else None
+        is_first_version = facts.read is None if facts else Former.FIRST_READERS.holds_in(version)
         if is_first_version:
             facts.order = "text"
         lost_later = checkpoint.lost_agents if checkpoint else []
@@ -64,7 +65,7 @@ class StoredGraph:
         return cls(Path(folder), facts, never_there + lost)
 
     def with_order(self, e: Experiment) -> Experiment:
-        """Return the experiment with the recorded numbering. Version 0.1.0 sorted the names of nodes as text."""
+        """Return the experiment with the recorded numbering."""
         return _with_params(e, {"order": "text"}) if self.facts.order == "text" else e
 
     def build(self, e: Experiment) -> Graph:

@@ -30,8 +30,6 @@ from decentral.storage.run_record import Inputs, RunRecord
 
 DATA = "the data"
 GRAPH = "the graph"
-TASK_OBJECT = "the Task object"
-"""A run that keeps a former name of its task records the present one."""
 RESULTS = {"graph.topology": GRAPH, "data.name": DATA}
 """The keys of the functions whose results have digests, with the descriptions of these."""
 SITE_PATTERN = re.compile(SITE.format(r"(\d+)"))
@@ -46,7 +44,7 @@ def _cheap_digests(e: Experiment, with_libraries: bool = False, line_end: bytes 
     if "graph.topology" in named:
         yield GRAPH, _graph_digest(e)
     if name := task_loading.present_name(e.problem.get("task")):
-        yield TASK_OBJECT, name
+        yield task_loading.TASK_OBJECT, name
     yield from _built_in_digests(e)
 
 
@@ -143,7 +141,7 @@ def of_setup(e: Experiment, setup: Setup) -> Inputs:
 
 
 def changed_files(e: Experiment, record: RunRecord) -> list[str]:
-    """Return the paths of the files that differ from the record's. Records before 0.7.0 do not tell."""
+    """Return the paths of the files that differ from the record's. Old records do not tell."""
     stored = record.inputs.files
     if not stored:
         return []
@@ -158,7 +156,7 @@ def sites_of(record: RunRecord) -> list[int]:
 
 
 def changed_code(e: Experiment, record: RunRecord) -> list[str]:
-    """Describe the `_cheap_digests` that differ from the record's. Records before 0.5.0 have only the graph."""
+    """Describe the `_cheap_digests` that differ from the record's. The oldest records have only the graph."""
     if stored := record.inputs:
         with_libraries = stored.files is None
         changes = list(_differences(_cheap_digests(e, with_libraries), stored.digests))

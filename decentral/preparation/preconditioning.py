@@ -23,6 +23,7 @@ from decentral.preparation import rare_rows
 from decentral.preparation.reading import Reading
 from decentral.problems.coordinates import LEAST_BLOCK, MOST_ROTATED, Coordinates, assumed_curvature, magnified
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates, heaviest
+from decentral.releases import Former
 from decentral.state import Array
 
 log = logs.Logger(__name__)
@@ -89,12 +90,12 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readin
         return replace(data, coordinates=earlier)  # This process has computed them from the same samples.
     if reading.is_continued and reading.coordinates is None:
         log.warning(
-            "problem.precondition has no effect on this run, because version 0.15.0 began it on sparse samples: "
-            "--force starts a preconditioned one"
+            "problem.precondition has no effect on this run, because version "
+            f"{Former.DENSE_PRECONDITIONING.release} began it on sparse samples: --force starts a preconditioned one"
         )
         return data
     rows = _rows(e, data, own, ranks)
-    # Up to version 0.16.0, the coordinates lacked the directions that only the second pass finds.
+    # Stored coordinates may lack the directions that only the second pass finds.
     if earlier is not None and _fits(earlier, coordinates_of(e, rows, ranks, look_twice=False)):
         return replace(data, coordinates=earlier)
     return replace(data, coordinates=coordinates_of(e, rows, ranks))

@@ -11,6 +11,7 @@ from decentral._version import __version__
 from decentral.data.table_migration import LENIENT_READER, READER
 from decentral.experiment import Experiment
 from decentral.problems.sparse_coordinates import AnyCoordinates, restored
+from decentral.releases import Former
 from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
@@ -21,7 +22,7 @@ class Reading:
     """The defaults are those of a new run.
 
     Attributes:
-        first_reader: Whether the data file is read as by version 0.1.0.
+        first_reader: Whether the data file is read as under `Former.FIRST_READERS`.
         reader: The value of data.reader, if it is not that of the configuration.
         graph_folder: The folder whose run.json describes the graph of a graph file.
         coordinates: With problem.precondition, those of the state that the run continues from.
@@ -59,7 +60,8 @@ class Reading:
     def applied(self, e: Experiment) -> Experiment:
         """Return the experiment with this `reader`, and tell the user of any older reading."""
         if self.first_reader:
-            log.info("the run reads its data file and assigns the rows as version 0.1.0 did, with which it began")
+            release = Former.FIRST_READERS.release
+            log.info(f"the run reads its data file and assigns the rows as version {release} did, with which it began")
         if self.reader is None:
             return e
         log.info(f"the run reads its data as version {self.reader} did, with which it began")

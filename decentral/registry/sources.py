@@ -26,7 +26,7 @@ def with_line_ends(text: bytes, line_end: bytes) -> bytes:
 def code_files(reference: str, with_libraries: bool = False, line_end: bytes = b"") -> dict[Path, bytes]:
     """Return the hash of a file, or of all files of a package, and of those that their import statements reach.
 
-    Installed libraries are left out. `with_libraries` includes those outside site-packages, as releases up to 0.6.0 did.
+    Installed libraries are left out. `with_libraries` includes those outside site-packages, as old records do.
     A `line_end` replaces those of the files.
     """
     if objects.is_object(reference):

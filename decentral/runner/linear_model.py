@@ -1,4 +1,4 @@
-"""The path by which the pickles of 0.14.0 name `Coefficients`."""
+"""The path by which old pickles name `Coefficients`."""
 
 from decentral.runner.models.linear_model import Coefficients
 

@@ -20,7 +20,7 @@ from decentral.runner.resuming.changed_inputs import origin
 from decentral.runner.resuming.checkpoint_choice import Choice, Request, set_aside
 from decentral.runner.resuming.copies import Copies
 from decentral.runner.resuming.newest_copy import follow_newest
-from decentral.runner.resuming.replacement import complete_replacement, folder_to_resume, replacement
+from decentral.runner.resuming.replacement import complete_replacement, replacement
 from decentral.runner.resuming.resume import OUTDATED, Outdated, move_outdated, stored_result, take
 from decentral.runner.running.ledger import Ledger
 from decentral.runner.running.provenance import first_record
@@ -35,7 +35,15 @@ from decentral.storage.events import Events
 from decentral.storage.folder import now
 from decentral.storage.models import latest_models
 from decentral.storage.recorder import Recorder, unwritable
-from decentral.storage.records import DONE, Row, read_arrays, read_last, read_run_record, read_with_mean
+from decentral.storage.records import (
+    DONE,
+    Row,
+    folder_to_resume,
+    read_arrays,
+    read_last,
+    read_run_record,
+    read_with_mean,
+)
 from decentral.storage.run_record import AttemptEntry, RunRecord
 from decentral.storage.verification import share_verifying
 from decentral.transport.overhead import SETUP

@@ -12,6 +12,7 @@ import numpy as np
 from msgspec import Struct, field
 
 from decentral.errors import ConfigError
+from decentral.releases import Former
 from decentral.state import Array, aligned_empty, drop_later_fields, rows, rows_of
 from decentral.storage import formats, npz
 from decentral.storage.folder import save_private_arrays
@@ -117,7 +118,7 @@ class Checkpoint(Struct, eq=False):
         path: The file that it was read from.
         begun_by: The version that began the run, if it was another.
         attempts: The entries of run.json for the earlier attempts.
-        first_reader: Whether a data file is read as by version 0.1.0, which began the run; see `data.first_reader`.
+        first_reader: Whether a data file is read as under `Former.FIRST_READERS`, with which the run began.
         reader: The value of data.reader with which the data file was read, or "".
         times: The modelled time of each agent, if the run has a `Clock`.
         send_times: When each agent sent its last message on that clock. If there are none, they equal `times`.
@@ -213,7 +214,7 @@ class Checkpoint(Struct, eq=False):
     def best_model(self) -> dict[str, Array]:
         """Return the arrays that best.npz had at this round, if any.
 
-        A checkpoint of a release up to 0.6.0 lacks them. It gets those of its folder, which may be of a later round.
+        An old checkpoint lacks them. It gets those of its folder, which may be of a later round.
         """
         best = {}
         if self.kinds:
@@ -305,9 +306,9 @@ class Checkpoint(Struct, eq=False):
             file = opened(path if content is None else io.BytesIO(content))
             facts = json.loads(str(file["facts"]))
             formats.check("checkpoint", facts, path)
-            facts.setdefault("restart", len(facts.get("again", ())))  # version 0.1.0 kept the warning of a restart
-            facts.setdefault("first_reader", facts.get("version", "0.1.0") == "0.1.0")
-            facts.setdefault("reader", "" if facts["first_reader"] else "0.2.0")
+            facts.setdefault("restart", len(facts.get("again", ())))  # The oldest keep the warning of a restart
+            facts.setdefault("first_reader", Former.FIRST_READERS.holds_in(facts.get("version", formats.UNNAMED)))
+            facts.setdefault("reader", "" if facts["first_reader"] else Former.INDEX_AS_FEATURE.release)
             facts = {name: facts[name] for name in FACTS if name in facts}
             if origin is not None and facts.get("origin", origin) != origin:
                 raise ConfigError(f"{path} is the checkpoint of another configuration")

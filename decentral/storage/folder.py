@@ -87,7 +87,7 @@ def save_private_arrays(path: Path, arrays: Mapping[str, Array | npz.Stream]) ->
 
 
 def make_private(folder: Path) -> None:
-    """Close the checkpoints and tables in a run folder to other users. Up to 0.17.0 they had the usual mode."""
+    """Close the checkpoints and tables in a run folder to other users. Old ones have the usual mode."""
     for path in (*folder.glob("checkpoint/*"), *folder.glob("unused/*/round-*"), *folder.glob("tables/*/*")):
         with suppress(OSError):  # Some file systems have no modes.
             if path.is_file():

@@ -10,10 +10,11 @@ from typing import Any
 
 from decentral._version import __version__
 from decentral.errors import FormatError
+from decentral.releases import Former
 
 FORMATS = {"run folder": 1, "checkpoint": 1, "study": 1, "tuning journal": 1, "training state": 4}
 """The newest format of each kind. All older ones can be read."""
-UNNAMED = "0.1.0"
+UNNAMED = Former.FIRST_READERS.release
 """The version of a file that names none."""
 
 
@@ -42,6 +43,6 @@ def check(kind: str, content: Mapping[str, Any], where: str | Path) -> None:
 
 
 def other_version(content: Mapping[str, Any]) -> str:
-    """Return a text such as "decentral 0.1.0 (this is 0.2.0)" if another version began the run or wrote the file, else ""."""
+    """Return the text "decentral OTHER (this is THIS)" if another version began the run or wrote the file, else ""."""
     version = content.get("begun_by") or version_of(content)
     return "" if version == __version__ else f"decentral {version} (this is {__version__})"

@@ -80,7 +80,7 @@ class Layout:
 
     @classmethod
     def read(cls, folder: Path) -> Layout | None:
-        """Return None for a folder without the file, such as that of a release up to 0.5.0. Raises ConfigError."""
+        """Return None for a folder without the file, such as that of an early release. Raises ConfigError."""
         arrays = read_arrays(folder / FILE)
         if not arrays:
             return None

@@ -10,13 +10,13 @@ from decentral.errors import BEGAN_AGAIN, ConfigError
 from decentral.storage.run_record import Cause, RunRecord
 
 OLD_ADVICE = re.compile(r"([;:] try a smaller step_size|: the step sizes are too large)$")
-"""What releases up to 0.3.0 appended to a reason or a warning, whatever the cause was."""
+"""What early releases appended to a reason or a warning, whatever the cause was."""
 
 
 FORMER_RECURSIONS: dict[str, dict[str, Any]] = {
-    "lt-admm-cc": {"edge_reference": "damped", "edge_update": "plain"},  # up to releases 0.9.0 and 0.13.0
-    "lt-admm-cc-inner": {"gains": "block", "mixing_step": 0.0},  # up to 0.8.0 and 0.4.0
-    "diloco": {"evaluate": "mean"},  # up to 0.9.0
+    "lt-admm-cc": {"edge_reference": "damped", "edge_update": "plain"},
+    "lt-admm-cc-inner": {"gains": "block", "mixing_step": 0.0},
+    "diloco": {"evaluate": "mean"},
 }
 """For a method and its subclasses, the keys that old checkpoints lack, with the values that they ran with."""
 
@@ -52,13 +52,13 @@ def _old_advice(stored: RunRecord, changed: RunRecord) -> None:
 
 
 def _cause_in_advice(stored: RunRecord, changed: RunRecord) -> None:
-    """Releases up to 0.13.0 recorded only in their advice that a run did not learn."""
+    """Old records say only in their advice that a run did not learn."""
     if not stored.cause and stored.advice.text.startswith("did not learn"):
         changed.cause = Cause.NOT_LEARNED
 
 
 def _old_label(stored: RunRecord, changed: RunRecord) -> None:
-    """Earlier releases had another label for "lt-admm-cc-inner", and version 0.2.0 put its mark into it."""
+    """Earlier releases had another label for "lt-admm-cc-inner", some with its mark in it."""
     label = stored.label.removesuffix(" (our variant)")
     if label == "LT-ADMM-CC inside the optimizer":
         label = "LT-ADMM-CC with AdamW"
@@ -69,7 +69,7 @@ def _old_label(stored: RunRecord, changed: RunRecord) -> None:
 
 
 def _facts_in_warnings(stored: RunRecord, changed: RunRecord) -> None:
-    """Version 0.1.0 recorded a failed search and a restart only as warnings."""
+    """The oldest records have a failed search and a restart only as warnings."""
     warnings = " ".join(stored.warnings)
     if "search_failed" not in stored.content and "better ones may exist" in warnings:
         changed.search_failed = True
@@ -92,7 +92,7 @@ def _cohort_rounds(stored: RunRecord, changed: RunRecord) -> None:
 
 
 def _expected_rounds(stored: RunRecord, changed: RunRecord) -> None:
-    """Releases up to 0.19.0 stored the rounds for ten digits as "expected_rounds", whatever the target was."""
+    """Old records have the rounds for ten digits as "expected_rounds", whatever the target was."""
     if "ten_digit_rounds" not in stored.content and stored.expected_rounds is not None:
         changed.ten_digit_rounds = stored.expected_rounds
         if stored.target:

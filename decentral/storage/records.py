@@ -26,6 +26,8 @@ COLUMNS = (
 )  # fmt: skip
 COUNTS = ("round", "wire_bytes", "vectors")
 """Columns of integers."""
+REPLACING = ".replacing"
+"""A run that replaces the result of another version has its folder here until it is complete."""
 DONE = ("finished", "target", "diverged")
 """Final statuses: running the same configuration again would give the same result."""
 BEST = "best.npz"
@@ -203,3 +205,14 @@ def read_configured(folder: Path) -> dict[str, Any]:
         return flat(tomllib.loads((folder / "config.toml").read_text(encoding="utf-8")))
     except OSError, ValueError, RecursionError:
         return {}
+
+
+def replacement_folder(folder: Path) -> Path:
+    return folder.parent / REPLACING / folder.name
+
+
+def folder_to_resume(folder: Path) -> Path:
+    """Return the replacement of a run folder if it has begun, and otherwise that folder. One that was refused has not."""
+    new = replacement_folder(folder)
+    has_begun = (new / "run.json").exists() and not read_run_record(new).refused
+    return new if has_begun else folder

@@ -142,7 +142,7 @@ class Inputs(JsonObject):
 
     digests: dict[str, str] = {}  # of the user's code and of what it returns, by description
     model_sizes: list[int] | None = None
-    files: dict[str, str] | None = None  # by path; None before 0.7.0
+    files: dict[str, str] | None = None  # by path; None in an old record
     has_all_samples: bool = optional(False)  # whether the digests of a task cover every sample
 
 
@@ -324,7 +324,7 @@ class RunRecord(JsonObject):
 
     @property
     def other_version(self) -> str:
-        """A text such as "decentral 0.1.0 (this is 0.2.0)" if another version began or wrote the run, else ""."""
+        """The text "decentral OTHER (this is THIS)" if another version began or wrote the run, else ""."""
         return formats.other_version(self.content)
 
     @property

@@ -1,21 +1,15 @@
 """Recognize stored results that a fault of an earlier release has harmed.
 
-Up to 0.4.0, "lt-admm-cc-inner" did not mix the models outside the optimizer. Up to 0.5.0, "nids" with `published`
-lacked the first step of its paper. Up to 0.8.0, "lt-admm-cc-inner" had only a gain for each block.
-
-Releases 0.1.0 to 0.3.0 set edge variables and references to zero wherever the models started. That is right only for models
-that start at zero, and so neither for a neural network nor for the restart after a loss of agents.
+Edge variables and references of zero are right only for models that start at zero. So `Former.ZERO_START` has harmed
+neural networks, and the restart after a loss of agents.
 """
 
 from collections.abc import Mapping
 from typing import Any
 
+from decentral.releases import Former
 from decentral.storage.run_record import RunRecord
 
-RELEASES = ("0.1.0", "0.2.0", "0.3.0")
-WITHOUT_MIXING = (*RELEASES, "0.4.0")
-WITHOUT_FIRST_STEP = (*WITHOUT_MIXING, "0.5.0")
-WITH_BLOCK_GAINS = (*WITHOUT_FIRST_STEP, "0.6.0", "0.7.0", "0.8.0")
 WITH_EDGE_VARIABLES = ("lt-admm", "lt-admm-cc")
 PUBLISHED_FROM_ZERO = ("choco-sgd", "beer", "dpdc", "dpdc2", "dpdc3")
 WITH_REFERENCES = ("lead", "cedas", "cold", "dyna-cold", *PUBLISHED_FROM_ZERO)
@@ -29,15 +23,15 @@ def notice(config: Mapping[str, Any], record: RunRecord) -> str:
         record: The run's run.json.
     """
     version = record.begun_by or record.version
-    if version in WITHOUT_MIXING and _lacks_mixing(config, record):
+    if Former.NO_INNER_MIXING.holds_in(version) and _lacks_mixing(config, record):
         return f"decentral {version} ran this method with mixing_step = 0, which can leave agents with different data far apart"
-    if version in WITH_BLOCK_GAINS and _trains_network_with_gains(config):
+    if Former.BLOCK_GAINS.holds_in(version) and _trains_network_with_gains(config):
         return f'decentral {version} ran this method with gains = "block", which can slow embeddings and badly scaled weights'
     is_published_nids = config.get("published") and config.get("algorithm", {}).get("name") == "nids"
-    if version in WITHOUT_FIRST_STEP and is_published_nids:
+    if Former.NO_FIRST_STEP.holds_in(version) and is_published_nids:
         return f"decentral {version} ran this method without the plain gradient step with which its paper begins"
     harm = _harm(config)
-    if version not in RELEASES or not harm:
+    if not Former.ZERO_START.holds_in(version) or not harm:
         return ""
     if config.get("x0", "zero") != "zero":
         return f"decentral {version} initialized this method wrongly, which {harm} in the first round"

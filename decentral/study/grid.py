@@ -34,7 +34,7 @@ from decentral import algorithms, compressors, data, logs
 from decentral.algorithms.base import open_choices
 from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
-from decentral.experiment import Experiment, default_length, parse, shell
+from decentral.experiment import Experiment, default_length, meanings, parse, shell
 from decentral.experiment.factors import FACTORS
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import SHORT, Override, override, read, written_table
@@ -55,7 +55,7 @@ from decentral.runner.resuming.relabel import relabel
 from decentral.storage import formats
 from decentral.storage.folder import Lock, write_text
 from decentral.storage.records import read_run_record
-from decentral.study import stored_work, sweeps
+from decentral.study import sweeps
 from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
 MOST_RUNS = 100_000
@@ -232,7 +232,7 @@ def _run_of(
 
 def with_stored_defaults(study: Study) -> Study:
     """Return the study with the defaults with which its stored runs began."""
-    experiments = stored_work.with_stored_defaults([run.experiment for run in study.runs], study.folder)
+    experiments = meanings.of_study([run.experiment for run in study.runs], study.folder)
     experiments = sweeps.as_stored(experiments)
     runs = [with_fields(run, experiment=e) for run, e in zip(study.runs, experiments, strict=True)]
     return with_fields(study, runs=runs)

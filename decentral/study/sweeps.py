@@ -45,7 +45,7 @@ def _is_step_size(key: str) -> bool:
 
 
 def as_stored(runs: Sequence[Experiment]) -> list[Experiment]:
-    """Return the runs without `sweep` if the study began without it, as all did up to release 0.17.0."""
+    """Return the runs without `sweep` if the study began without it, as those of earlier releases did."""
     swept = [e for e in runs if e.sweep]
     if any(e.folder.exists() for e in swept):
         return list(runs)

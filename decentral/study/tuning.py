@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError, unknown
-from decentral.experiment import Experiment, default_length
+from decentral.experiment import Experiment, default_length, meanings
 from decentral.experiment.python_values import plain
 from decentral.launcher import launched
 from decentral.logs import byte_text, number
@@ -153,7 +153,7 @@ def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, j
     workers = workers or _default_workers(_tuning(*cases[0], trials, goal, True, search.prices))
     alone = workers == 1 and not join and launched() <= 1
     if search.resume:
-        cases = [(stored_work.with_stored_defaults([case], trials_folder(case))[0], method) for case, method in cases]
+        cases = [(meanings.of_study([case], trials_folder(case))[0], method) for case, method in cases]
     tunings = [_tuning(case, method, trials, goal, alone, search.prices) for case, method in cases]
     _set_search_space(tunings, search.vary, samples)
     if not search.resume:

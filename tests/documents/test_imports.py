@@ -30,7 +30,7 @@ HOMES = {
 
 
 LAYERS = {
-    "base": "errors logs host launcher text_files roles registry _version",
+    "base": "errors logs host launcher text_files roles registry releases _version",
     "core": "kernels state random transport graph compressors neighborhood problems estimators algorithms loop",
     "configuration": "data storage kinds metrics networks experiment timing",
     "runs": "autotune self_check preparation runner",

@@ -11,7 +11,8 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.experiment.objective_migration import as_in_0_17, objective_in
+from decentral.experiment.meanings import as_meant, objective_in
+from decentral.releases import Former
 from decentral.runner import Silent
 from decentral.runner.running import attempt
 from tests.runner.kill_points import copies_before_each_change, without_repeats
@@ -103,7 +104,7 @@ def test_a_resumed_replacement_keeps_its_own_objective(monkeypatch):
     method = {"name": "nids", "step_size": 0.01}
     keys = {"problem": {"name": "logistic", "precondition": False}, "record": {"every": 1}}
     e = decentral.configure(data={"path": "rows.csv"}, graph="ring:4", rounds=20, algorithm=method, **keys)
-    assert as_former(decentral.run(as_in_0_17(e)).folder) == e.folder
+    assert as_former(decentral.run(as_meant(e, [Former.OBJECTIVE_BY_FORMAT])).folder) == e.folder
     assert run_or_stop(e, watch=Stopping()).status == "interrupted"
     assert objective_in(decentral.run(e, resume=True).folder) == "auto"
 

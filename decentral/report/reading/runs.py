@@ -21,7 +21,7 @@ from decentral.algorithms import abilities
 from decentral.algorithms.base import UNRELAXED
 from decentral.errors import ConfigError, listed, nearest, unknown
 from decentral.experiment import marks, shell
-from decentral.experiment.objective_migration import for_comparison
+from decentral.experiment.meanings import for_comparison
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS

@@ -1,4 +1,4 @@
-"""The work of the agents in a run whose record lacks it: one before 0.19.0, or one that has not ended."""
+"""The work of the agents in a run whose record lacks it: an old one, or one that has not ended."""
 
 import numpy as np
 

@@ -52,7 +52,7 @@ class Approach:
 
     @classmethod
     def of(cls, stored: dict[str, Any]) -> Approach:
-        """Read the entry of a checkpoint. Those of release 0.19.0 and before also count false alarms."""
+        """Read the entry of a checkpoint. Old ones also count false alarms."""
         return cls(**{name: value for name, value in stored.items() if name != "false_alarms"})
 
     def pass_round(self, k: int) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
-from decentral.experiment.objective_migration import with_objective
+from decentral.experiment.meanings import with_objective
 from decentral.networks.task_loading import is_object
 from decentral.preparation import inputs
 from decentral.roles import Hashed, Role, put
@@ -88,7 +88,7 @@ class StoredRun:
 
     @property
     def has_named_update(self) -> bool:
-        """Whether this run had the edge update that `e` names, without naming it. Release 0.14 left "zero-sum" out."""
+        """Whether this run had the edge update that `e` names, without naming it. Old folders leave "zero-sum" out."""
         if EDGE_UPDATE in self.settings or self.e.settings.get(EDGE_UPDATE) != "zero-sum":
             return False
         return self.record.parameters.get("edge_update") == "zero-sum"

@@ -15,12 +15,10 @@ from decentral.runner.resuming.resume import changed_since, done, doubt_about, m
 from decentral.storage.folder import LOCK, Lock, now, sync
 from decentral.storage.formats import FORMATS
 from decentral.storage.recorder import Recorder
-from decentral.storage.records import DONE, read_run_record
+from decentral.storage.records import DONE, REPLACING, read_run_record, replacement_folder
 from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__)
-REPLACING = ".replacing"
-"""A run that replaces the result of another version has its folder here until it is complete."""
 
 
 def replacement(e: Experiment) -> Experiment:
@@ -28,21 +26,10 @@ def replacement(e: Experiment) -> Experiment:
     return with_essence(replace(e, out=str(Path(e.out, REPLACING))), e.essence)
 
 
-def replacement_folder(folder: Path) -> Path:
-    return folder.parent / REPLACING / folder.name
-
-
 def folder_in_use(e: Experiment) -> Path:
     """Return the folder that tells how a run is going: that of a replacement, if there is one."""
     new = replacement_folder(e.folder)
     return new if (new / "run.json").exists() else e.folder
-
-
-def folder_to_resume(folder: Path) -> Path:
-    """Return the replacement of a run folder if it has begun, and otherwise that folder. One that was refused has not."""
-    new = replacement_folder(folder)
-    has_begun = (new / "run.json").exists() and not read_run_record(new).refused
-    return new if has_begun else folder
 
 
 def complete_replacement(e: Experiment) -> None:

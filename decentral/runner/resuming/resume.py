@@ -13,6 +13,7 @@ from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import communication, inputs
+from decentral.releases import Former
 from decentral.runner.outcome import Outcome
 from decentral.runner.resuming.checkpoint_choice import Request, next_restart
 from decentral.runner.resuming.relabel import relabel
@@ -238,7 +239,7 @@ def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
         log.warning(f"{e.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
     if other := record.other_version:
         log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")
-        if "group" in e.data and record.version == "0.1.0":
+        if "group" in e.data and Former.FIRST_READERS.holds_in(record.version):
             log.warning(
                 "that version did not match data.group to the names of nodes, so a node may have been trained on the rows of another"
             )
