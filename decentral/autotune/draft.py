@@ -104,7 +104,7 @@ class Draft(Choice):
             values = {key: stored["estimator"].get(key, value) for key, value in values.items()}
         oracle = Oracle(old.problem, replace(estimator, **values), old.agents, old.seed)
         self.searches = replace(searches, setup=replace(searches.setup, oracle=oracle))
-        self.parameters["estimator"] = e.algorithm["estimator"] | values
+        self.parameters["estimator"] = e.method_keys.estimator | values
         for key in values:
             self.origins[f"estimator.{key}"] = Origin(Source.FORMULA, "one snapshot per pass")
 
@@ -389,7 +389,7 @@ class Draft(Choice):
 
 
 def _has_auto_snapshots(e: Experiment) -> bool:
-    return isinstance(e.method()[1], SVRG) and e.algorithm["estimator"].get("every") == "auto"
+    return isinstance(e.method()[1], SVRG) and "estimator.every" in e.method_keys.on_auto
 
 
 def ignored_auto(values: dict[str, Any], why: str) -> str:
@@ -409,7 +409,7 @@ def _begins_untrained(e: Experiment, checkpoint: Checkpoint | None) -> bool:
     """Whether the attempt is known to start from a random initialization. A user's module may be pretrained."""
     if checkpoint is not None and checkpoint.lost:
         return False
-    is_built_in = "model" in e.problem and not is_reference(e.problem["model"])
+    is_built_in = bool(e.problem_keys.model) and not is_reference(e.problem_keys.model)
     return e.x0 == "random" or (e.x0 == "model" and is_built_in)
 
 

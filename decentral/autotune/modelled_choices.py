@@ -70,7 +70,7 @@ def _seconds(searches: Searches) -> float:
 
 def _hardware(searches: Searches) -> Hardware:
     """Return the links and the times of the gradients that [time] describes. COLLECTIVE."""
-    rates = Rates.read(searches.experiment, searches.setup.graph, searches.ranks)
+    rates = Rates.read(searches.experiment.time, searches.experiment.gone, searches.setup.graph, searches.ranks)
     return Hardware(rates.links, searches.experiment.time.t_g / rates.speed)
 
 

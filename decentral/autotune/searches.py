@@ -27,6 +27,7 @@ from decentral.errors import DivergedError, ProblemError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without_data
 from decentral.experiment.factors import FACTORS
+from decentral.experiment.named_run import NamedRun
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem
@@ -43,6 +44,7 @@ class Searches:
     """
 
     experiment: Experiment
+    run: NamedRun
     setup: Setup
     facts: Facts
     ranks: Ranks
@@ -76,14 +78,14 @@ class Searches:
             return NoValues.NO_TRIALS
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files.
-        table = json.loads(e.essence)["algorithm"]
+        table = json.loads(self.run.canonical)["algorithm"]
         if e.factors:  # They act after the search, so one search serves them all.
             del table[FACTORS]
         key = f"{method} {table} {self.setup.oracle.estimator} {vars(self.facts)} {e.target} {self.plan!r}"
         key += f" {e.has_auto_rounds}"
         start = self._start_of_trials()
         if self.plan.place is Place.RANKS or start is not None:  # These depend on the seed and the starting points.
-            key += e.essence
+            key += self.run.canonical
         if key not in self.cache:
             self.cache[key] = self._search(start)
         found: Result = self.cache[key]

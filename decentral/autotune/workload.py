@@ -105,7 +105,7 @@ def choose(searches: Searches) -> Workload:
     if not searches.facts.L > 0 or searches.setup.problem.nonsmooth_term is not None:
         raise auto_rounds.refusal("it needs a smooth problem whose method constants() gives its smoothness")
     open_keys = auto_rounds.open_estimator_keys(e)
-    table = dict(e.algorithm["estimator"])
+    table = dict(e.method_keys.estimator)
     if "sampling" in open_keys:
         table["sampling"] = "uniform"
         if knows_smoothness(searches.setup.problem) and searches.facts.L_max > UNEVEN * _weighted_smoothness(searches):
@@ -299,7 +299,7 @@ def _stable_step(searches: Searches, batch: int) -> float:
 
 
 def _is_least_squares(searches: Searches) -> bool:
-    return bool(searches.experiment.problem["name"] == "least-squares")
+    return searches.experiment.problem_keys.name == "least-squares"
 
 
 def _curvature(searches: Searches) -> Curvature:

@@ -33,7 +33,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_shares import shares_of
 from decentral.preparation import losses
 from decentral.problems import Problem
-from decentral.registry import named
 from decentral.state import Agents, Array
 from decentral.timing.plan import Plan
 from decentral.timing.turns import Turns, work_of
@@ -171,7 +170,7 @@ def on_short_rows(method: Any, estimator: Any, problem: Any) -> Setup:
 def agent_sizes(e: Experiment, problem: Any, estimator: Any, graph: Graph) -> list[int]:
     """Return the samples of each agent. They are assumed to be equal, unless the batches depend on them."""
     if has_site_batches(estimator):
-        split = named(e.data.get("split") or {}, "data.split")
+        split = dict(e.data_keys.split)
         try:
             shares = shares_of(problem.task, graph.ids.tolist(), graph.n_agents + len(e.gone), e.seed, split)
             return [share.size for share in shares]

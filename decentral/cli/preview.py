@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from decentral import data, logs
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.run_length import ResolvedRun
-from decentral.cli import neural_preview
+from decentral.cli import default_sources, neural_preview
 from decentral.cli.preview_time import Timing
 from decentral.cli.printing import applying, parameters, title, value_text
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
@@ -22,16 +22,17 @@ from decentral.experiment import Experiment, TransportTable, marks, parse
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
 from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
-from decentral.experiment.resolved import resolve_run
-from decentral.experiment.spacing import row_spacing
+from decentral.experiment.spacing import Messages, record_every
 from decentral.graph.summary import MIXINGS, card, compared
 from decentral.graph.weights import MixingMatrix
 from decentral.logs import byte_text
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import checks, objective
-from decentral.preparation.prepare import setup
+from decentral.preparation import checks, objective, sites
+from decentral.preparation.prepare import complete, load_problem, setup
+from decentral.preparation.reading import Reading
+from decentral.preparation.settings import length_of, weighting_in_words
 from decentral.runner.running import recipe
 from decentral.runner.running.provenance import constants, provenance
 from decentral.state import Array
@@ -44,8 +45,6 @@ PYTORCH = 230e6
 SCIPY = 15e6
 ARROW = 100e6
 """The resident bytes of a rank with NumPy and MPI, and what PyTorch's CPU build, SciPy and reading Parquet add."""
-VALUE_WIDTH = 12
-"""The width of the column of values. A longer value shifts its source."""
 STANDARD = {"name": "quadratic", "d": 20, "L": 1.0, "mu": 0.1}
 """The problem on which graphs are compared."""
 
@@ -95,7 +94,9 @@ def _plan(
         lines[1] = f"stops      at {levels}, or when it stalls"
     if experiment.max_rounds:
         lines[1] += f", and after {experiment.max_rounds} rounds at the latest"
-    lines += [f"{name:<11}{text}" for name, text in recipe.described(recipe.entries(experiment, resolved)).items()]
+    lines += [
+        f"{name:<11}{text}" for name, text in recipe.described(recipe.entries(experiment.record, resolved)).items()
+    ]
     if forecast:
         lines.append(f"expects    {forecast}")
     return lines
@@ -106,15 +107,13 @@ def _value_table(record: RunRecord) -> list[str]:
     estimator = record.parameters["estimator"]
     values = applying(record.parameters) | {"estimator": estimator["name"]}
     values |= {f"estimator.{key}": value for key, value in applying(estimator).items()}
-    rows = [("key", "value", "source")]
+    rows = []
     for key, source in record.sources.items():
         if key in values:
             rows.append((key, value_text(values[key]), ": ".join(filter(None, source))))
     if record.problem.is_preconditioned:
         rows.append(("problem.precondition", "true", "the values above need it"))
-    key_width = max(len(key) for key, _, _ in rows)
-    value_width = min(VALUE_WIDTH, max(len(value) for _, value, _ in rows))
-    return [f"{key:<{key_width}}  {value:<{value_width}}  {source}" for key, value, source in rows]
+    return default_sources.aligned(rows)
 
 
 def _senders(plan: Plan) -> float:
@@ -173,7 +172,7 @@ def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts, plac
     parts["data"] = private_data(experiment, dataset, rows_by_rank.max() / len(dataset.y))
     if sparse:
         parts["libraries"] += SCIPY
-    if str(experiment.data.get("path")).endswith((".parquet", ".pq")):
+    if experiment.data_keys.path.endswith((".parquet", ".pq")):
         parts["libraries"] += ARROW
     size = nbytes(dataset.X) or dataset.X.size * dataset.X.dtype.itemsize
     if not is_in_file(dataset) or size <= lazy.SMALL:
@@ -248,7 +247,7 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
     largest = site_batches.with_largest_batch(estimator)
     plain = neural_preview.plain_memory(problem, largest)
     short = neural_preview.on_short_rows(method, largest, problem)
-    resolved = resolve_run(e, str(short.hood.dtype), short.method, estimator, sizes)
+    resolved = length_of(e, str(short.hood.dtype), short.method, estimator, sizes)
     trial = try_rounds(short)
     plan = neural_preview.at_full_size(e, trial.plan, short, method, problem, weights, estimator, sizes)
     tuned = plan.turns.method
@@ -265,7 +264,9 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
     if site_batches.has_site_batches(estimator):
         batch_lines.append(f"batches    {', '.join(map(str, estimator.batch))}")
     used = {key: value for key, value in e.algorithm.items() if key not in method.unused_keys()}
-    is_weighted = objective.for_task(e, getattr(problem, "task", None)).weights_by_samples
+    weighting = objective.weighting(e, getattr(problem, "task", None))
+    spacing = record_every(e, resolved.rounds, messages=Messages(tuned, problem.d, resolved.dtype, weights))
+    settled = default_sources.of_length(e, resolved, spacing) | {"data.weighting": weighting}
     holder = "the first agent"
     if not e.names_data and problem.shares[0].agent != graph.ids[0]:
         holder = f"agent {problem.shares[0].agent}; the task fails on this host for the agents before it"
@@ -280,14 +281,15 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
         *timing.lines(e, plan, resolved.rounds, problem.d, short.hood.dtype),
         _memory_text(memory),
         *_gpu_lines(e, costs, problem, activations=plain.activations),
-        *costs.lines(e, resolved.rounds, row_spacing(e, resolved, tuned, problem.d, weights), averages_start=False),
+        *costs.lines(e, resolved.rounds, spacing.every, averages_start=False),
         "",
         card(graph, [weights]),
         "",
-        f"problem    {describe(e)}, {objective.weighting_in_words(is_weighted)}; d = {problem.d}",
+        f"problem    {describe(e)}, {weighting_in_words(weighting.value)}; d = {problem.d}",
         f"data       {problem.sizes[0]} samples on {holder}",
         *batch_lines,
         f"method     {', '.join(parameters(used))}",
+        *default_sources.lines(e, settled, with_method=True),
         f"folder     {e.folder}",
     ]
     problem.close()
@@ -308,14 +310,16 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     here = Ranks()
     alone = replace(experiment, transport=TransportTable(), device="cpu")  # the placement may be for `ranks` ranks
     with logs.listening(mute=True):
-        prepared = setup(alone, ranks=here, optimum=False)
+        loaded = load_problem(sites.hashed(alone, here), here, None, Reading(), with_optimum=False)
+        prepared = complete(loaded)
+        settings = loaded.settings(prepared)
         if experiment.device != "cpu":
             checks.check_problem(experiment, prepared.method, prepared.problem, prepared.data, prepared.hood)
     resolved = prepared.resolved
     warnings, forecast, compressor_report = prepared.warnings, prepared.forecast, prepared.compressor_report
     graph = prepared.graph
     placement = place(graph.n_agents, ranks, experiment.transport.placement, experiment.seed)
-    record = upgrade(provenance(experiment, prepared, here, []).content)
+    record = upgrade(provenance(settings, prepared, here, []).content)
     trial = try_rounds(prepared)
     first_message = trial.first_bytes / _senders(trial.plan)
     model = trial.state.x[0]
@@ -323,10 +327,12 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     costs = RankCosts(prepared.method, footprint, graph, prepared.weights, placement)
     lines = [card(graph, [prepared.weights]), "", f"problem    {constants(record.problem)}"]
     lines += _data_lines(prepared, record)
-    lines += [f"method     {title(record)}", *(f"           {line}" for line in _value_table(record))]
+    lines += [f"method     {title(record)}", *_value_table(record)]
     if compressor_report:
         lines += [f"compressor auto: {line}" for line in compressor_report]
         lines.append("           measured here, in one process; a run measures again on its ranks and network")
+    settled = default_sources.of_length(experiment, resolved, settings.spacing) | dict(settings.objective)
+    lines += default_sources.lines(experiment, settled)
     lines += _rank_lines(prepared, placement, ranks)
     summary = [
         *_plan(experiment, resolved, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
@@ -334,7 +340,7 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
         *_cost_lines(experiment, prepared, trial, timing),
         _memory_line(experiment, prepared, costs, placement),
         *_gpu_lines(experiment, costs, prepared.problem),
-        *costs.lines(experiment, prepared.planned_rounds, resolved.every, averages_start=True),
+        *costs.lines(experiment, prepared.planned_rounds, settings.spacing.every, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]
     if record.choice:

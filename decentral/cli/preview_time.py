@@ -43,7 +43,7 @@ class Timing:
         if setting := left_out(e.network, method, e.network.retransmits(method)):
             return [f"seconds    not known with {setting}: only a run with time.bandwidth or time.latency models them"]
         graph = plan.turns.graph
-        rates = Rates.read(e, graph, Ranks())
+        rates = Rates.read(e.time, e.gone, graph, Ranks())
         t_g = self.t_g or 0.0
         hardware = Hardware(rates.links, t_g / rates.speed)
         name = e.time.network_text(graph.name)

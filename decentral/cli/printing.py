@@ -321,7 +321,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         graph = outcome.run_record.graph
         arcs = 2 * (graph.edges or 0) if graph.messages is None else graph.messages
         per_arc = f"{row['wire_bytes'] / arcs:,.0f} bytes per arc, " if arcs and not lost else ""
-        if lost and not chosen.data.get("adopt"):
+        if lost and not chosen.data_keys.adopts:
             metrics += f", on the data of the {graph.agents} remaining agents"
         print(f"          {metrics}")
         spent = f"measured {row['seconds']:.3g} s"
@@ -344,7 +344,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         print(f"next      {shell.command(*again, '--resume')}")
     else:
         print(f"next      {shell.command('report', outcome.folder)}")
-        can_export = chosen.kind.has_module or chosen.problem["name"] in LINEAR
+        can_export = chosen.kind.has_module or chosen.problem_keys.name in LINEAR
         if can_export and outcome.run_record.best:
             print(f"          {shell.command('export', outcome.folder, '--best')}")
         elif can_export and outcome.status != "diverged":

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from decentral.cli.printing import duration, value_text
 from decentral.errors import ConfigError, counted
 from decentral.experiment import marks, shell
+from decentral.experiment.named_run import NamedRun
 from decentral.logs import byte_text
 from decentral.report.reading.groups import groups, in_words
 from decentral.report.reading.runs import Run
@@ -50,7 +51,7 @@ def print_plan(planned: Sequence[Planned], workers: int) -> None:
 
     Raises ConfigError if all of them are invalid for the same reason.
     """
-    pending = [run for run in planned if not done(run.experiment)]
+    pending = [run for run in planned if not done(NamedRun(run.experiment))]
     if len(pending) < len(planned):
         print(f"{len(planned) - len(pending)} of {len(planned)} runs are already finished")
     if not pending:
@@ -116,7 +117,7 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     """Print the result of `tune`, and write its files with `write_results`."""
     study_file, study_folder = write_results(tunings, command)
     goal, labels = tunings[0].goal, [tuning.name for tuning in tunings]
-    labels = [t.base.label or (t.base.algorithm["name"] if labels.count(t.name) > 1 else t.name) for t in tunings]
+    labels = [t.base.label or (t.base.method_keys.name if labels.count(t.name) > 1 else t.name) for t in tunings]
     rows, marked = [("method", "untuned", "tuned", "ratio", "with")], []
     for label, tuning in zip(labels, tunings, strict=True):
         first, best = tuning.done()[0], tuning.best

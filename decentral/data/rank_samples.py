@@ -128,30 +128,20 @@ def name_of_share(agent: str) -> str:
 
 
 class TableWithSamples(dict[str, Any]):
-    """The table [data], and the samples of this rank if it has any. Only the keys are stored or sent."""
-
-    def __init__(self, table: Mapping[str, Any], samples: RankSamples | None):
-        super().__init__(table)
-        self.samples = samples
+    """Old pickles of an `Experiment` name this class."""
 
 
 def is_per_rank(table: Mapping[str, Any]) -> bool:
     return bool(table.get("per_rank"))
 
 
-def samples_of(table: Mapping[str, Any]) -> RankSamples:
-    """Return the samples of this rank. Raise DataError if the table has none, as when it comes from a file."""
-    if isinstance(table, TableWithSamples) and table.samples is not None:
-        return table.samples
-    raise DataError(
-        f"data.per_rank needs the arrays of each rank, which only a script can pass to run or setup: {EXAMPLE}. "
-        'For files, write data.path = "clients/{agent}.csv" instead'
-    )
-
-
-def check(table: Mapping[str, Any]) -> None:
-    """Raise DataError if a table with per_rank lacks samples, or has a key that does not apply to them."""
-    samples_of(table)
+def check(table: Mapping[str, Any], samples: RankSamples | None) -> None:
+    """Raise DataError if a table with per_rank has no samples, as when it comes from a file, or a key that does not apply."""
+    if samples is None:
+        raise DataError(
+            f"data.per_rank needs the arrays of each rank, which only a script can pass to run or setup: {EXAMPLE}. "
+            'For files, write data.path = "clients/{agent}.csv" instead'
+        )
     for key in table:
         if key not in KEYS:
             raise DataError(unknown_key("key of data with per_rank", key, KEYS))

@@ -39,7 +39,7 @@ from decentral.data.dataset import (
     with_ones,
 )
 from decentral.data.nodes import Nodes, plain
-from decentral.data.rank_samples import is_per_rank
+from decentral.data.rank_samples import RankSamples, is_per_rank
 from decentral.data.rules import Rules
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
@@ -111,10 +111,10 @@ def is_per_agent(table: Mapping[str, Any]) -> bool:
     return is_per_rank(table) or any(is_pattern(table.get(key)) for key in ("path", "test"))
 
 
-def check(table: Mapping[str, Any]) -> None:
+def check(table: Mapping[str, Any], samples: RankSamples | None = None) -> None:
     """Raise DataError if the table [data] has a key or value that is invalid when each agent reads a file of its own."""
     if is_per_rank(table):
-        rank_samples.check(table)
+        rank_samples.check(table, samples)
     else:
         _check_file_keys(table)
     for key, value in table.items():
@@ -162,6 +162,7 @@ def load(
     numbers: bool = False,
     needs_dense: str = "",
     has_other_ranks: bool = False,
+    samples: RankSamples | None = None,
 ) -> tuple[Dataset, Shares]:
     """Read the file of each local agent (a site). The call is collective, and raises DataError on all ranks.
 
@@ -175,10 +176,11 @@ def load(
         numbers: Whether the problem treats labels as numbers, so that the sites need not share their distinct labels.
         needs_dense: The name of something that needs dense samples, or "". If it is given, sparse ones are converted.
         has_other_ranks: Whether the summaries leave this process. Only then does data.fewest_rows apply.
+        samples: With data.per_rank, what stands for the files of this rank.
     """
     scale = table.get("scale", "none")
     fewest_rows = table.get("fewest_rows", FEWEST_ROWS) if has_other_ranks else 1
-    sites = {agent: Site(table, names, agent, fewest_rows) for agent in own}
+    sites = {agent: Site(table, names, agent, fewest_rows, samples) for agent in own}
 
     each = partial(_each, sites)
     rules = rules_of(table.get("reader"))
@@ -366,10 +368,18 @@ class Site:
 
     raw: Raw
 
-    def __init__(self, table: Mapping[str, Any], names: Mapping[int, str], agent: int, fewest_rows: int):
+    def __init__(
+        self,
+        table: Mapping[str, Any],
+        names: Mapping[int, str],
+        agent: int,
+        fewest_rows: int,
+        samples: RankSamples | None,
+    ):
         self.table, self.names, self.agent = table, names, agent
         self.fewest_rows = fewest_rows
-        if is_per_rank(table):
+        self.samples = samples
+        if samples is not None:
             self.path = rank_samples.name_of_share(names[agent])
         else:
             self.path = str(file_of(table["path"], names[agent]))
@@ -400,9 +410,9 @@ class Site:
     def _header(self) -> list[str]:
         """Return the names of the feature columns, also of a frame that numbers them."""
         raw = self.raw
-        if raw.columns or not is_per_rank(self.table):
+        if raw.columns or self.samples is None:
             return [c["name"] for c in raw.inputs] or [*raw.columns]
-        header = rank_samples.samples_of(self.table).header()
+        header = self.samples.header()
         return [name for name in header if name != self.table.get(sample_weights.KEY)]
 
     def name_columns(self) -> None:
@@ -427,8 +437,8 @@ class Site:
         table = self.table
         name = self.names[self.agent]
         own = {plain(name)}
-        if is_per_rank(table):
-            raw = rank_samples.samples_of(table).read(table, name, Nodes(tuple(self.names.values())))
+        if self.samples is not None:
+            raw = self.samples.read(table, name, Nodes(tuple(self.names.values())))
         else:
             own |= {plain(one) for one in spellings(table["path"], name)}
             raw = self._read_files(Nodes((*self.names.values(), *(own - {*map(plain, self.names.values())}))))

@@ -232,7 +232,8 @@ class Data(Struct, eq=False):
             found = replace(found, has_free_intercept=own_data.has_free_intercept(experiment))
         else:
             found = replace(found, l2_by_feature=self.coordinates.l2)
-        problem = problems.build(experiment.problem, found)
+        table = experiment.problem if self.l2 is None else experiment.problem | {"l2": self.l2}
+        problem = problems.build(table, found)
         if self.coordinates is not None and (term := problem.nonsmooth_term) is not None:
             has_free_intercept = own_data.has_free_intercept(experiment)
             problem.nonsmooth_term = penalty.in_coordinates(

@@ -22,15 +22,16 @@ from msgspec.structs import replace
 from decentral.algorithms import build
 from decentral.data import masks, sample_weights
 from decentral.data.arrays import as_array
-from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
+from decentral.data.rank_samples import RankSamples, is_per_rank
 from decentral.errors import ConfigError, unknown_key
 from decentral.experiment.data_objects import ARRAYS, table_of_data
+from decentral.experiment.digest import BENCHMARK
 from decentral.experiment.graph_objects import table_of_graph
 from decentral.experiment.object_files import write_once
 from decentral.experiment.parsing import Override, homes, load, parse
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.python_values import plain
-from decentral.experiment.schema import BENCHMARK, TOP_KEYS, Experiment, Top
+from decentral.experiment.schema import TOP_KEYS, Experiment, Top
 from decentral.networks.losses import LOSSES
 from decentral.networks.task import Task
 from decentral.problems import resolved
@@ -83,7 +84,7 @@ def configure(**keys: Any) -> Experiment:
             samples = RankSamples(data["X"], data.get("y"))
             if sample_weights.is_array(data.get(sample_weights.KEY)):
                 samples = dataclasses.replace(samples, weights=data[sample_weights.KEY])
-            return replace(experiment, data=TableWithSamples(experiment.data, samples))
+            return replace(experiment, samples=samples)
     return experiment
 
 

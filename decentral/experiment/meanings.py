@@ -6,7 +6,6 @@ config.toml of a run folder, to a run that is resumed, and to the runs of a stud
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from copy import copy
 from glob import escape
 from pathlib import Path
 from typing import Any
@@ -17,8 +16,9 @@ from decentral import problems
 from decentral.data.dataset import PENALIZED
 from decentral.data.table_migration import FLAT_READER
 from decentral.errors import ConfigError
-from decentral.experiment import default_length, own_data
-from decentral.experiment.schema import BENCHMARK, BY_FORMAT, OBJECTIVE, Experiment, once_implied
+from decentral.experiment import default_length, defaults, own_data
+from decentral.experiment.digest import BENCHMARK, BY_FORMAT, OBJECTIVE, once_implied
+from decentral.experiment.schema import Experiment
 from decentral.networks import task_loading
 from decentral.problems import AUTO, PRECONDITION
 from decentral.releases import Former
@@ -26,16 +26,19 @@ from decentral.roles import flat
 from decentral.storage.records import folder_to_resume, read_configured, read_run_record
 from decentral.storage.run_record import RunRecord
 
-FILE_SUFFIXES = {*default_length.TABLE_SUFFIXES, ".npz", ".npy", ".table"}
+FILE_SUFFIXES = {*defaults.TABLE_SUFFIXES, ".npz", ".npy", ".table"}
 
 
 def _with_flat_listing(e: Experiment) -> Experiment:
     """Only the path may tell whether it names folders, since a rank looks at no other site's files."""
     if "path" not in e.data or "reader" in e.data or Path(str(e.data["path"])).suffix.lower() in FILE_SUFFIXES:
         return e
-    data = copy(e.data)
-    data["reader"] = FLAT_READER
-    return replace(e, data=data)
+    return with_reader(e, FLAT_READER)
+
+
+def with_reader(e: Experiment, release: str) -> Experiment:
+    """Return the experiment that reads its tables as this release did."""
+    return replace(e, data=e.data | {"reader": release})
 
 
 def _with_short_task_name(e: Experiment) -> Experiment:
@@ -69,8 +72,8 @@ def _in_plain_coordinates(e: Experiment) -> Experiment:
         has_changed = e.published and e.problem.get(PRECONDITION) == AUTO
         return replace(e, problem=problem) if has_changed else e
     if problem["l2"] == AUTO:
-        problem["l2"] = own_data.BENCHMARK_L2
-    data = copy(e.data)
+        problem["l2"] = defaults.BENCHMARK_L2
+    data = dict(e.data)
     if data.setdefault("intercept", False) is True:
         data["intercept"] = PENALIZED
     return replace(e, problem=problem, data=data)

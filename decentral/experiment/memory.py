@@ -6,9 +6,9 @@ from decentral import data, problems
 from decentral.algorithms import extrapolation
 from decentral.data import lazy, scratch, sparse
 from decentral.data.limits import available_memory
+from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError
 from decentral.experiment.schema import Experiment
-from decentral.experiment.site_files import SiteTable
 from decentral.logs import byte_text
 from decentral.state import kinds
 
@@ -106,7 +106,7 @@ def private_data(e: Experiment, dataset: data.Dataset, fraction: float) -> float
     share = fraction * dataset.X.size * (itemsize + 4 if sparse.is_sparse(dataset.X) else itemsize)
     if is_in_file(dataset):
         return share + min(share, 2 * lazy.SMALL)  # with the buffers of the reader
-    return share + _bytes(dataset) * (fraction if isinstance(e.data, SiteTable) else 1)
+    return share + _bytes(dataset) * (fraction if is_per_agent(e.data) else 1)
 
 
 def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, dataset: data.Dataset | None = None) -> None:
@@ -122,7 +122,7 @@ def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, datase
     if need <= NEGLIGIBLE:
         return
     available = available_memory() + (0 if dataset is None else _bytes(dataset))
-    if here > 1 and not isinstance(e.data, SiteTable):  # The ranks of a host share one copy of all rows.
+    if here > 1 and not is_per_agent(e.data):  # The ranks of a host share one copy of all rows.
         need -= (here - 1) * _all_rows(e, agents, dataset)
     if need > available:
         most = max(parts, key=parts.__getitem__)

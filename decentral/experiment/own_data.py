@@ -1,4 +1,4 @@
-"""The two objectives of data.objective, which are sets of defaults.
+"""The two objectives of data.objective, which are sets of defaults. Their rules are in `defaults`.
 
                               "pooled"                 "benchmark"
     data.weighting            "samples"                "equal"
@@ -14,7 +14,6 @@ than by group, which only the set-up can tell. All other data have the first.
 """
 
 from collections.abc import Mapping
-from copy import copy
 from typing import Any
 
 from msgspec.structs import replace
@@ -22,10 +21,10 @@ from msgspec.structs import replace
 from decentral import problems
 from decentral.data.dataset import FREE, PENALIZED, Dataset
 from decentral.errors import ConfigError, unknown
-from decentral.experiment.schema import BENCHMARK, BY_FORMAT, OBJECTIVE, OBJECTIVES, POOLED, Experiment
+from decentral.experiment import defaults
+from decentral.experiment.digest import BENCHMARK, BY_FORMAT, OBJECTIVE, OBJECTIVES, POOLED
+from decentral.experiment.schema import Experiment
 from decentral.problems import AUTO, PRECONDITION
-
-BENCHMARK_L2 = 0.1
 
 
 def pop_objective(content: dict[str, Any]) -> str:
@@ -36,28 +35,17 @@ def pop_objective(content: dict[str, Any]) -> str:
     return str(objective)
 
 
-def with_defaults(e: Experiment, objective: str, given: Mapping[str, Any]) -> Experiment:
-    """Return a parsed experiment with the defaults of an objective. `given` is the configuration as the user wrote it."""
-    if objective == POOLED and not (e.names_data or e.is_task):
+def in_normal_form(e: Experiment, given: Mapping[str, Any]) -> Experiment:
+    """Return the one form of all configurations with this objective. `given` is the user's table [problem]."""
+    if e.objective == POOLED and not (e.names_data or e.is_task):
         raise ConfigError(
             f'{OBJECTIVE} = "{POOLED}" needs samples, and problem "{e.problem["name"]}" has none: remove it'
         )
-    if objective == BENCHMARK or not (e.may_have_own_data or objective == POOLED):
+    if e.objective == BENCHMARK or not (e.may_have_own_data or e.objective == POOLED):
         return as_benchmark(e)
-    e = replace(e, objective=objective)
-    problem = dict(e.problem)
-    written = given.get("problem", {})
-    if problems.is_linear(problem["name"]) and e.has_own_data:
-        has_own_default = problems.load(problem["name"]).l2 != BENCHMARK_L2
-        if written.get("l2") == AUTO or not ("l2" in written or has_own_default):
-            problem["l2"] = AUTO
-        if problems.can_precondition(problem):
-            problem[PRECONDITION] = written.get(PRECONDITION, AUTO)
-        elif problem["name"] not in problems.LINEAR:  # Without the key, a stored run has `Former.PLAIN_COORDINATES`.
-            problem[PRECONDITION] = False
-    if objective == BY_FORMAT:
-        problem = without_automatic_scaling(problem)
-    return replace(e, problem=problem)
+    if given.get(PRECONDITION) is False and defaults.states_coordinates(e):
+        return replace(e, problem=e.problem | {PRECONDITION: False})
+    return e
 
 
 def without_automatic_scaling(problem: dict[str, Any]) -> dict[str, Any]:
@@ -69,32 +57,33 @@ def without_automatic_scaling(problem: dict[str, Any]) -> dict[str, Any]:
 
 def as_benchmark(e: Experiment) -> Experiment:
     """Return the experiment with the objective "benchmark"."""
-    data = e.data
-    if data.get("weighting") == "equal" or data.get("intercept") == PENALIZED:
-        data = copy(data)  # It may hold the samples of this rank.
-        if data.get("weighting") == "equal":
-            del data["weighting"]
-        if data.get("intercept") == PENALIZED:
-            data["intercept"] = True
+    data = dict(e.data)
+    if data.get("weighting") == "equal":
+        del data["weighting"]
+    if data.get("intercept") == PENALIZED:
+        data["intercept"] = True
     problem = e.problem
     if problems.is_linear(problem["name"]):
         problem = problems.resolved(problem)
     return replace(e, objective=BENCHMARK, problem=problem, data=data)
 
 
+def weights_by_samples(e: Experiment) -> bool:
+    """Whether the objective is the loss of the pooled samples, and not the plain mean of the agents' losses."""
+    return bool(defaults.value_of(e, "data.weighting").value == "samples")
+
+
 def intercept_of(e: Experiment) -> Any:
     """Return the value of data.intercept for the readers. True is a penalized constant."""
-    if e.objective == BENCHMARK or not problems.is_linear(e.problem["name"]):
-        return e.data.get("intercept", False)
-    intercept = e.data.get("intercept", FREE)
-    if intercept is True:
+    intercept = defaults.value_of(e, "data.intercept").value
+    if intercept is True and e.objective != BENCHMARK and problems.is_linear(e.problem["name"]):
         return FREE
     return intercept
 
 
 def with_intercept(e: Experiment, table: dict[str, Any]) -> dict[str, Any]:
     """Return a copy of a table [data] that names the intercept of `e`."""
-    table = copy(table)
+    table = dict(table)
     if intercept := intercept_of(e):
         table["intercept"] = intercept
     return table
@@ -114,15 +103,6 @@ def require_intercept(e: Experiment) -> None:
             f'problem "{name}" replaces more than the loss, so its penalty may apply to an intercept. '
             "Set data.intercept = true for a constant feature that is penalized like the others, or false for none"
         )
-
-
-def keeps_coordinates(e: Experiment) -> bool:
-    """Whether problem.precondition is "auto" beside a fixed step size, and so cannot turn itself on."""
-    if problems.preconditioning_of(e.problem) != AUTO:
-        return False
-    method, estimator = e.method()
-    step_sizes = (getattr(method, "step_size", None), getattr(estimator, "step_size", AUTO))
-    return bool(e.schedule.a) or any(step_size != AUTO for step_size in step_sizes)
 
 
 def is_published_matrix(e: Experiment, dataset: Dataset) -> bool:

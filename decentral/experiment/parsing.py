@@ -1,4 +1,4 @@
-"""Read a configuration: parse TOML, apply overrides, reject unknown keys and fill in defaults.
+"""Read a configuration: parse TOML, apply overrides, reject unknown keys and fill in `defaults`.
 
 Defaults are filled in so that a configuration has the same digest whether or not it spells them out.
 """
@@ -8,31 +8,25 @@ import inspect
 import json
 import re
 import tomllib
-import unicodedata
 from annotationlib import Format
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from decentral import algorithms, compressors, data, estimators, logs, problems
-from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.choice import Origin, Source
 from decentral.errors import ConfigError, DecentralError, integer_of, listed, nearest, unknown_key
-from decentral.estimators.base import has_replacement
-from decentral.experiment import auto_rounds, default_length, factors, meanings, own_data, written
+from decentral.experiment import defaults, factors, meanings, method_table, own_data, written
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
-from decentral.experiment.published import paper_values
 from decentral.experiment.python_values import TOO_DEEP, plain
-from decentral.experiment.schema import TABLES, TOP_KEYS, Experiment, Fault, TopKeys, toml_values
+from decentral.experiment.schema import TABLES, TOP_KEYS, Experiment, Fault, TopKeys
 from decentral.kernels import devices
 from decentral.kinds import kind_of
 from decentral.registry import construct, named
-from decentral.registry.first_keys import drop_new_defaults
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import RunRecord
 from decentral.text_files import open_text
@@ -160,6 +154,8 @@ def _cause(text: str, error: str) -> str:
 
 SHORT = {"graph": "topology", "problem": "name", "data": "name", "algorithm": "name"}
 """Tables that can be abbreviated to a string, as in algorithm = "lead", and the key that the string sets."""
+AUTO_IS_DEFAULT = ("problem.l2", "problem.precondition")
+"""For these keys, "auto" asks for the value of their rule."""
 
 
 def parse(
@@ -187,63 +183,82 @@ def parse(
     messages = list(override(content, overrides))
     content = with_expanded_paths(content)
     _check_top_level(content)
-    length: dict[str, Any] = {}
-    if default_length.is_open(content):
-        with logs.listening(mute=True):
-            without = _experiment(deepcopy(content), name, say)
-        length = default_length.keys_for(without, content)
-    experiment = _experiment(content | length, name, say)
-    if length:
-        experiment = default_length.marked(experiment, without)
+    with logs.listening(logs.to_callback(say) or logs.current_listener() or logs.to_warnings):
+        asked = _as_written(content, name)
+        experiment = method_table.spelled_out(defaults.applied(asked))
+        experiment = own_data.in_normal_form(experiment, content.get("problem", {}))
+        _warn_of_fixed_keys(asked, experiment)
+        experiment = _without_idle_limit(experiment)
+    if experiment.device != "cpu":
+        devices.check(experiment.device)
     with logs.listening(logs.to_callback(say)):
         for message in messages:
             log.info(message)
     return experiment
 
 
-def _experiment(content: dict[str, Any], name: str, say: logs.Say | None) -> Experiment:
-    """Build the experiment of a configuration whose overrides are applied. Its tables are changed."""
-    objective = own_data.pop_objective(content)
+def _as_written(content: dict[str, Any], name: str) -> Experiment:
+    """Check the types of a configuration, whose short forms are expanded in place. No rule of `defaults` has applied yet."""
     content["graph"] = _graph(content.get("graph", {}))
+    algorithm = content.setdefault("algorithm", {})
+    if "compressor" in algorithm:
+        algorithm["compressor"] = compressors.spelled_out(algorithm["compressor"])
+    if "estimator" in algorithm:
+        algorithm["estimator"] = named(algorithm["estimator"], "algorithm.estimator")
     content.get("transport", {}).pop("calls", None)  # old run folders have this key
-    faults = content.pop("faults", [])
+    if content.get("data", {}).get("per_rank") is False:
+        del content["data"]["per_rank"]
+    sources = dict.fromkeys(_given_keys(content), Origin(Source.GIVEN))
+    objective = own_data.pop_objective(content)
+
+    faults = content.get("faults", [])
     if not isinstance(faults, list) or not all(isinstance(fault, dict) for fault in faults):
         example = "faults = [{ round = 500, agents = [6, 7] }]"
         raise ConfigError(f"faults = {json.dumps(faults)}: give a list of tables, e.g. {example}")
-    top = {k: v for k, v in content.items() if k not in TABLES}
-    top.setdefault("name", name)
-    if "compressor" in top.get("algorithm", {}):
-        top["algorithm"]["compressor"] = compressors.spelled_out(top["algorithm"]["compressor"])
+    top: dict[str, Any] = {"name": name} | {
+        key: value for key, value in content.items() if key not in (*TABLES, "faults")
+    }
     if "target" in top and not isinstance(top["target"], dict):
         raise ConfigError(f"target = {top['target']!r}: give a table, e.g. target = {{ grad_norm_sq = 1e-10 }}")
-    built: dict[str, Any] = {key: construct(kind, content.get(key, {}), key) for key, kind in TABLES.items()}
-    built["faults"] = [construct(Fault, fault, "faults") for fault in faults]
+    tables: dict[str, Any] = {key: construct(kind, content.get(key, {}), key) for key, kind in TABLES.items()}
+    tables["faults"] = [construct(Fault, fault, "faults") for fault in faults]
     top["problem"] = problems.resolved(top.get("problem", {}))
     kind = kind_of(problems.load(top["problem"]["name"]))
-    if top.get("data", {}).get("per_rank") is False:
-        del top["data"]["per_rank"]
-    kind.apply_defaults(top)
-    outer = construct(TopKeys, top, "")
-    defaults: dict[str, Any] = {}
-    if outer.has_auto_rounds:  # The gap needs F*, for which the problem would be solved twice.
-        defaults = {"every": 0, "metrics": ["grad_norm_sq", "consensus"]}
-    defaults |= kind.record_defaults(outer, defaults.get("metrics", built["record"].metrics))
-    missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
-    if not content.get("record", {}).keys() & {"every", "adaptive"}:
-        missing["adaptive"] = True
-    if outer.epochs and "every" in missing:  # It depends on the rounds; see `resolve_run`.
-        missing["every"] = 0
-    built["record"] = replace(built["record"], **missing)
-    with logs.listening(logs.to_callback(say) or logs.current_listener() or logs.to_warnings):
-        experiment = _with_defaults(
-            Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built)
+    kind.check_keys(top)
+    e = Experiment(**asdict(construct(TopKeys, top, "")), **tables, objective=objective, sources=sources)
+    if not isinstance(algorithm.get("name", kind.problem_class.method or None), str):
+        raise ConfigError('[algorithm] requires a name, e.g. name = "d-psgd". See: decentral list algorithms')
+    return e
+
+
+def _given_keys(table: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
+    """Yield the dotted keys of a configuration, and those of its tables."""
+    for name, value in table.items():
+        key = prefix + name
+        if isinstance(value, dict):
+            yield from _given_keys(value, f"{key}.")
+        if key not in AUTO_IS_DEFAULT or value != "auto":
+            yield key
+
+
+def _warn_of_fixed_keys(asked: Experiment, e: Experiment) -> None:
+    """Say that the paper's values replace the "auto" that the user has written for some keys."""
+    keys = [key for key in asked.algorithm if written.origin_of(e, key).source is Source.PAPER]
+    if keys:
+        method, _ = e.method()
+        values = " and ".join(f"{key} = {json.dumps(getattr(method, key))}" for key in keys)
+        log.warning(
+            f'published = true gives {method.label} {values} in place of "auto": to have it chosen, set published = false'
         )
-    experiment = own_data.with_defaults(experiment, objective, content)
-    if of_metrics := kind.metric_defaults(experiment.metrics, named(content.get("problem", {}), "problem")):
-        experiment = replace(experiment, problem=experiment.problem | of_metrics)
-    if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):
-        experiment = replace(experiment, graph=replace(experiment.graph, topology="complete"))
-    return experiment
+
+
+def _without_idle_limit(e: Experiment) -> Experiment:
+    """Remove a `max_rounds` that has no effect, so that it does not change the digest."""
+    if e.has_auto_rounds or not e.max_rounds:
+        return e
+    if e.epochs or e.most_rounds > e.max_rounds:
+        log.warning(f'max_rounds = {e.max_rounds} has no effect, because it limits only rounds = "auto"')
+    return replace(e, max_rounds=0)
 
 
 def _check_top_level(content: dict[str, Any]) -> None:
@@ -301,7 +316,7 @@ def _graph(table: dict[str, Any]) -> dict[str, Any]:
     """Expand the short forms of [graph]: the topologies "ring:16" and "star.csv", and a file name as `weights`."""
     topology, weights = table.get("topology"), table.get("weights")
     if table.get("label", "") != "":
-        table = {**table, "label": _checked_label("graph.label", table["label"])}
+        table = {**table, "label": method_table.checked_label("graph.label", table["label"])}
     if isinstance(weights, str) and topologies.from_file.is_graph_file(weights):
         table = {**table, "weights": {"name": "given", "matrix": weights}}
     if isinstance(topology, str):
@@ -317,95 +332,6 @@ def _graph(table: dict[str, Any]) -> dict[str, Any]:
         if colon and count.isdecimal() and family != "file" and not table.get("agents"):
             return {**table, "topology": family, "agents": integer_of(count, "graph.topology")}
     return table
-
-
-def _warn_of_fixed_keys(method: Any, fixed: dict[str, Any]) -> None:
-    """Say that the paper's values replace the "auto" that the user has written for these keys."""
-    if fixed:
-        values = " and ".join(f"{key} = {json.dumps(value)}" for key, value in fixed.items())
-        log.warning(
-            f'published = true gives {method.label} {values} in place of "auto": to have it chosen, set published = false'
-        )
-
-
-def _with_defaults(experiment: Experiment) -> Experiment:
-    """Validate the algorithm, estimator and compressor, and write out their defaults. Record which keys were given."""
-    table = experiment.algorithm
-    if not isinstance(table.get("name"), str):
-        raise ConfigError('[algorithm] requires a name, e.g. name = "d-psgd". See: decentral list algorithms')
-    algorithm, estimator = experiment.method()
-    origins = dict.fromkeys(_computed_keys(algorithm, table), Origin(Source.FORMULA))
-    if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.delivers_all(algorithm))):
-        algorithm = dataclasses.replace(algorithm, **fixed)
-        origins |= dict.fromkeys(fixed, Origin(Source.PAPER))
-        _warn_of_fixed_keys(algorithm, {key: value for key, value in fixed.items() if key in table})
-    if experiment.epochs:
-        estimator = _in_epochs(estimator, table.get("estimator"))
-    filled: dict[str, Any] = {"name": table["name"]}
-    if experiment.label is not None:
-        filled["label"] = _checked_label("algorithm.label", experiment.label)
-    if scaled := factors.checked(experiment.factors, algorithm):
-        if experiment.schedule.a and "step_size" in scaled:
-            raise ConfigError("schedule.a sets the step size, so algorithm.factors.step_size has none: leave one out")
-        filled[factors.FACTORS] = scaled
-    for f in dataclasses.fields(algorithm):
-        if f.init:
-            value = getattr(algorithm, f.name)
-            filled[f.name] = _component(value, table.get(f.name)) if dataclasses.is_dataclass(value) else value
-    drop_new_defaults(filled, algorithm, "algorithm")
-    filled["estimator"] = _component(estimator, table.get("estimator"))
-    drop_new_defaults(filled["estimator"], estimator, "estimator")
-    if experiment.has_auto_rounds:
-        if reason := auto_rounds.why_not(experiment):
-            raise auto_rounds.refusal(reason)
-        auto_rounds.leave_open(filled, table)
-    elif experiment.max_rounds:
-        if experiment.epochs or experiment.most_rounds > experiment.max_rounds:
-            log.warning(f'max_rounds = {experiment.max_rounds} has no effect, because it limits only rounds = "auto"')
-        experiment = replace(experiment, max_rounds=0)
-    if experiment.device != "cpu":
-        devices.check(experiment.device)
-    return written.with_table(experiment, toml_values(filled), origins)
-
-
-def _computed_keys(method: Any, table: Mapping[str, Any]) -> list[str]:
-    """Return the keys whose "auto" a method has replaced by a number in its constructor."""
-    left_open = [f.name for f in dataclasses.fields(method) if f.init and table.get(f.name, f.default) == "auto"]
-    return [key for key in left_open if isinstance(getattr(method, key), int | float)]
-
-
-def _in_epochs(estimator: Any, given: Any) -> Any:
-    """Return the estimator with replacement = false, which the key `epochs` implies."""
-    if isinstance(given, dict) and given.get("replacement"):
-        raise ConfigError("epochs draws each sample once per epoch: leave out estimator.replacement, or give rounds")
-    if has_replacement(estimator):
-        return dataclasses.replace(estimator, replacement=False)
-    if estimator.name != "full":
-        raise ConfigError(f'estimator "{estimator.name}" does not draw in epochs: use "sgd" or "svrg", or give rounds')
-    return estimator
-
-
-NOT_IN_LABELS = ("Cc", "Zl", "Zp", "Cs")
-"""Unicode's categories of control characters and line breaks, and of surrogates, which no file can store."""
-
-
-def _checked_label(key: str, label: object) -> str:
-    if (
-        not isinstance(label, str)
-        or not label.strip()
-        or any(unicodedata.category(one) in NOT_IN_LABELS for one in label)
-    ):
-        given = json.dumps(label, ensure_ascii=False)
-        raise ConfigError(f'{key} = {given}: give one line of text between quotes, e.g. "Proposed"')
-    return label.strip()
-
-
-def _component(value: Any, given: Any) -> dict[str, Any]:
-    """The table of a component. It keeps the given name, which may refer to a user's file."""
-    given = {"name": given} if isinstance(given, str) else given or {}
-    inner = {f.name: getattr(value, f.name) for f in dataclasses.fields(value) if f.init}
-    inner = {k: _component(v, given.get(k)) if dataclasses.is_dataclass(v) else v for k, v in inner.items()}
-    return {"name": given.get("name", value.name), **inner} if hasattr(value, "name") else inner
 
 
 CHOICES = {

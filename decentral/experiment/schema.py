@@ -1,45 +1,40 @@
-"""The typed tables of a configuration, its digest, and its conversion to TOML. `parsing` builds them from a file."""
+"""The typed tables of a configuration, and their conversion to TOML. `parsing` builds them from a file."""
 
-import hashlib
 import json
 import math
 from collections.abc import Mapping
 from dataclasses import fields
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
 import tomli_w
 from msgspec import Struct, field, to_builtins
-from msgspec.structs import force_setattr, replace
 
 from decentral import algorithms, estimators, problems
+from decentral.algorithms.choice import Origin
 from decentral.algorithms.run_length import UNLIMITED
 from decentral.algorithms.schedule import Schedule
-from decentral.data import image_folders, site_paths, sites
-from decentral.data.dataset import PENALIZED
-from decentral.data.rank_samples import is_per_rank
+from decentral.data import site_paths, sites
+from decentral.data.rank_samples import RankSamples, is_per_rank
 from decentral.data.registry import RECIPES
-from decentral.data.table_migration import FLAT_READER, rules_of
 from decentral.errors import ConfigError, unknown
-from decentral.experiment import starts
+from decentral.experiment import digest, pickle_migration, starts
+from decentral.experiment.digest import BENCHMARK, OBJECTIVE, POOLED
 from decentral.experiment.factors import FACTORS, check_sweep
 from decentral.experiment.graphs import topologies
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
-from decentral.experiment.site_files import SiteTable, combined, file_digest, site_digests
+from decentral.experiment.site_files import combined, site_digests
+from decentral.experiment.table_keys import DataKeys, MethodKeys, ProblemKeys
 from decentral.kinds import kind_of
 from decentral.kinds.base import ProblemKind
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS, TEST_GROUPS, WORST
-from decentral.registry import from_here, named
+from decentral.registry import named
 from decentral.registry.first_keys import drop_new_defaults
-from decentral.releases import Former
 from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
-
-ONCE_IMPLIED = (("encoding", "cp1252"), ("encoding", "utf-16"), ("spelling", "exact"))
-"""Parameters of a graph file that earlier releases applied unasked. They stay out of the digest, so such runs keep their folders."""
 
 
 class GraphTable(Struct, frozen=True):
@@ -93,32 +88,8 @@ class RecordTable(Struct, frozen=True):
 
 
 WEIGHTINGS = ("equal", "samples")
-OBJECTIVE = "data.objective"
-BENCHMARK: Final = "benchmark"
-POOLED: Final = "pooled"
-OBJECTIVES = (problems.AUTO, POOLED, BENCHMARK)
-"""The values of data.objective; see `own_data`."""
-BY_FORMAT: Final = Former.OBJECTIVE_BY_FORMAT.release
-"""The stored objective of a run that began with that behavior on a user's data; see `meanings`."""
 LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
 """The declaration of algorithm.label, which no class has as a field."""
-
-
-def once_implied(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return how earlier releases wrote the keys that ask for what they did unasked. None stands for no key."""
-    implied = _implied_for_own_loss(settings)
-    if settings.get("data.reader") == FLAT_READER:
-        implied["data.reader"] = None
-    return implied
-
-
-def _implied_for_own_loss(settings: Mapping[str, Any]) -> dict[str, Any]:
-    intercept = settings.get("data.intercept")
-    if settings.get("problem.name") in problems.NAMES or settings.get("problem.precondition") is not False:
-        return {}
-    if intercept not in (False, PENALIZED):
-        return {}
-    return {"problem.precondition": None, "data.intercept": intercept == PENALIZED or None}
 
 
 class TransportTable(Struct, frozen=True):
@@ -196,6 +167,10 @@ class TopKeys(Top, frozen=True):
     sweep: list[str] = field(default_factory=list)
 
 
+NOT_KEYS = ("sources", "samples")
+"""The fields of an `Experiment` that no file has."""
+
+
 class Experiment(Top, frozen=True, dict=True):
     """The configuration of one run. Create it with `load`, `parse` or `configure`; the attributes are the keys of the file.
 
@@ -226,6 +201,8 @@ class Experiment(Top, frozen=True, dict=True):
         extrapolate: Whether the state is extrapolated every few rounds. "auto" does so where it applies.
         objective: The key data.objective, which `data` lacks.
         sweep: The step sizes that a study varies around this run. They do not decide its recursion, and it never restarts.
+        sources: By dotted key, whether the user gave a value or which rule chose it. `==` ignores it.
+        samples: With data.per_rank, the arrays of this rank. They are never stored or sent, and `==` ignores them.
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -241,10 +218,11 @@ class Experiment(Top, frozen=True, dict=True):
     extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
     objective: Annotated[str, Role.FROM_THE_START] = BENCHMARK
     sweep: Annotated[list[str], Role.FROM_THE_START] = field(default_factory=list)
+    sources: dict[str, Origin] = field(default_factory=dict)
+    samples: RankSamples | None = None
 
     def __post_init__(self) -> None:
-        if self.objective == Former.BENCHMARK_OBJECTIVE.release:  # An old pickle has its key `defaults` in this place.
-            force_setattr(self, "objective", BENCHMARK)
+        pickle_migration.upgrade(self)
         starts.check(self.x0)
         check_sweep(self.sweep)
         for key, value, least in (
@@ -292,6 +270,31 @@ class Experiment(Top, frozen=True, dict=True):
                 f"name = {json.dumps(self.name, ensure_ascii=False)} is not a valid folder name: give one or more "
                 'printable characters, without "/" or a leading "." or "-"'
             )
+
+    def configured(self) -> dict[str, Any]:
+        """Return the fields that a configuration sets."""
+        return {key: getattr(self, key) for key in self.__struct_fields__ if key not in NOT_KEYS}
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Experiment) and self.configured() == other.configured()
+
+    def __ne__(self, other: object) -> bool:  # A Struct does not derive it from `__eq__`.
+        return not self == other
+
+    def __repr__(self) -> str:
+        return f"Experiment({', '.join(f'{key}={value!r}' for key, value in self.configured().items())})"
+
+    @cached_property
+    def problem_keys(self) -> ProblemKeys:
+        return ProblemKeys.of(self.problem)
+
+    @cached_property
+    def data_keys(self) -> DataKeys:
+        return DataKeys.of(self.data)
+
+    @cached_property
+    def method_keys(self) -> MethodKeys:
+        return MethodKeys.of(self.algorithm)
 
     @property
     def metrics(self) -> tuple[str, ...]:
@@ -359,13 +362,6 @@ class Experiment(Top, frozen=True, dict=True):
         return self.objective == POOLED or (self.objective != BENCHMARK and not self.is_on_named_data)
 
     @property
-    def weights_by_samples(self) -> bool:
-        """Whether the objective is the loss of the pooled samples, and not the plain mean of the agents' losses."""
-        if "weighting" not in self.data:
-            return self.has_own_data
-        return bool(self.data["weighting"] == "samples")
-
-    @property
     def is_task(self) -> bool:
         """Whether `problem.task` defines the problem."""
         return self.problem.get("name") == "task"
@@ -408,7 +404,7 @@ class Experiment(Top, frozen=True, dict=True):
         Defaults are included. The exception is a key that a later release added to an existing table or component: it
         is omitted at its default, so that the digests of earlier runs stay the same.
         """
-        table = toml_values(to_builtins(self))
+        table = toml_values(to_builtins(self.configured()))
         for key in TABLES:
             drop_new_defaults(table[key], getattr(self, key), key)
         for entry, fault in zip(table["faults"], self.faults, strict=True):
@@ -425,7 +421,7 @@ class Experiment(Top, frozen=True, dict=True):
         return table
 
     @cached_property
-    def settings(self) -> Mapping[str, Any]:
+    def by_key(self) -> Mapping[str, Any]:
         """The content of `table`, by dotted key."""
         return flat(self.table())
 
@@ -440,61 +436,20 @@ class Experiment(Top, frozen=True, dict=True):
         It is the first 8 hexadecimal digits of their SHA-256. The keys `name`, `out`, `record.checkpoint`, the
         labels and most of `transport` do not affect it.
         """
-        return _sha256(self.essence.encode())[:8]
+        return digest.of(self.canonical)
 
     @cached_property
-    def essence(self) -> str:
-        """The canonical form: everything that determines what a run computes and records, as JSON.
+    def canonical(self) -> str:
+        """Everything that determines what a run computes and records, as JSON. This process reads all its files."""
+        return self.canonical_with(self._sites_digest() if sites.is_per_agent(self.data) else "")
 
-        This is `table` without the keys that their `roles` leave out. A file that the configuration names (data, graph,
-        algorithm or PyTorch model) is represented by the digest of its content.
-        """
-        table = self.table()
-        for key in self.roles.outside(Hashed.IN_DIGEST):
-            put(table, key, None)
-        table |= {
-            key: value for key, value in table.pop("transport").items() if value
-        }  # It is hashed at the top level.
-        table["device"] = table["device"].partition(":")[0]
-        if table["device"] == "cpu":  # keeps the digests of releases without this key
-            del table["device"]
-        for key, value in once_implied(self.settings).items():
-            put(table, key, value)
-        if self.objective != POOLED:  # These keep the digests of earlier releases.
-            put(table, OBJECTIVE, None)
-        if self.objective in (problems.AUTO, BY_FORMAT):
-            table["defaults"] = BY_FORMAT
-        if per_agent := sites.is_per_agent(self.data):
-            table["data"]["path"] = self._sites_digest()
-            if isinstance(test := self.data.get("test"), str):
-                table["data"]["test"] = "per agent" if site_paths.is_pattern(test) else "one file"
-            table["data"].pop("labels", None)  # the digest of the sites covers them
-            table["data"].pop("test_labels", None)
-        for key in () if per_agent else site_paths.FILE_KEYS:
-            if key not in table.get("data", {}) or (key == "test" and not isinstance(table["data"][key], str)):
-                continue
-            table["data"][key] = _data_content(key, Path(str(table["data"][key])), self.data.get("reader"))
-        if starts.is_file(self.x0):
-            table["x0"] = file_digest(table["x0"])
-        table["record"]["metrics"] = [_by_content(metric) for metric in self.record.metrics]
-        topology = table["graph"]["topology"]
-        if topology.startswith("file:"):
-            table["graph"]["topology"] = file_digest(str(topologies.from_file.find(topology.removeprefix("file:"))))
-            params = table["graph"]["params"]
-            table["graph"]["params"] = {key: params[key] for key in params if (key, params[key]) not in ONCE_IMPLIED}
-        weights = table["graph"]["weights"]
-        if isinstance(weights, dict) and isinstance(weights.get("matrix"), str):
-            weights["matrix"] = file_digest(weights["matrix"])
-        for section in ("algorithm", "problem", "data"):
-            if section in table:
-                table[section] = _by_content(table[section])
-        return json.dumps(table, sort_keys=True, separators=(",", ":"))
+    def canonical_with(self, sites_digest: str) -> str:
+        """Return `canonical`, given the digest of the agents' own files or samples if they have any."""
+        return digest.canonical(self.table(), self.roles, self.objective, sites_digest)
 
     def _sites_digest(self) -> str:
-        """The digest of one file per agent. Unless the ranks of a run have hashed their own, this process reads all."""
-        if isinstance(self.data, SiteTable):
-            return self.data.digest
-        sites.check(self.data)
+        """The digest of one file per agent. In a run, each rank hashes only its own; see `NamedRun`."""
+        sites.check(self.data, self.samples)
         if is_per_rank(self.data):
             raise ConfigError("with data.per_rank, the run folder depends on the data of all ranks: use outcome.folder")
         table = self.graph
@@ -502,25 +457,12 @@ class Experiment(Top, frozen=True, dict=True):
         graph = topologies.build_despite_doubt(table.topology, table.agents or None, seed, **table.params)
         agents = (graph.without(self.gone) if self.gone else graph).ids
         names = site_paths.names_of(graph.names, agents)
-        return combined(site_digests(self.data, name, names)["all"] for name in names)
-
-    @property
-    def files(self) -> dict[str, str]:
-        """Digests of the files that the configuration names, by the table that names them: {"algorithm": "31993b63"}."""
-        keys = [key for key in ("algorithm.name", "problem.name", "data.path") if key in self.contents]
-        return {key.partition(".")[0]: self.contents[key][:8] for key in keys}
-
-    @cached_property
-    def contents(self) -> dict[str, Any]:
-        """What stands for each key that names a file in the canonical form, by dotted key."""
-        canonical = flat(json.loads(self.essence))
-        canonical.pop("device", None)
-        return {key: value for key, value in canonical.items() if self.settings.get(key, value) != value}
+        return combined(site_digests(self.data, name, names, self.samples)["all"] for name in names)
 
     @cached_property
     def setting(self) -> str:
         """The keys that determine graph, data and losses, as JSON with the seed last. The method does not affect it."""
-        table = json.loads(self.essence)
+        table = json.loads(self.canonical)
         parts = ("problem", "data", "graph", "dtype", "seed")
         return json.dumps([self.gone, self.objective, *(table.get(part) for part in parts)])
 
@@ -536,7 +478,7 @@ class Experiment(Top, frozen=True, dict=True):
         return _build_built_in_method(json.dumps(table))
 
 
-TOP_KEYS = tuple(key for key in Experiment.__struct_fields__ if key != "objective")
+TOP_KEYS = tuple(key for key in Experiment.__struct_fields__ if key not in ("objective", *NOT_KEYS))
 """The top-level keys of a file."""
 
 
@@ -549,13 +491,6 @@ def _build_method(table: dict[str, Any]) -> tuple[Any, Any]:
 def _build_built_in_method(table: str) -> tuple[Any, Any]:
     """A run asks for its method a dozen times, and built-in components are immutable. `table` is JSON."""
     return _build_method(json.loads(table))
-
-
-def with_essence(e: Experiment, essence: str) -> Experiment:
-    """Return a copy of `e` that has this `essence`, such as that of another rank. Its `folder` opens no file."""
-    other = replace(e)
-    vars(other)["essence"] = essence  # the cache of that property
-    return other
 
 
 def _check_faults(faults: list[Fault]) -> None:
@@ -592,30 +527,3 @@ def toml_values(value: Any) -> Any:
     if isinstance(value, Mapping):
         return {str(k): toml_values(v) for k, v in value.items() if v is not None}
     return [toml_values(v) for v in value] if isinstance(value, list | tuple) else value
-
-
-def _by_content(value: Any) -> Any:
-    """The value with "file.py:Class", wherever it stands, replaced by the digest of the file and the class."""
-    if isinstance(value, dict):
-        return {key: _by_content(inner) for key, inner in value.items()}
-    path, colon, attribute = value.rpartition(":") if isinstance(value, str) else ("", "", "")
-    return file_digest(path) + colon + attribute if path.endswith(".py") else value
-
-
-def _data_content(key: str, path: Path, reader: Any) -> str:
-    """The digest of the file, or folder of images, that a key of [data] names."""
-    if key == "labels" and not path.exists():
-        raise ConfigError(f'data.labels: there is no file "{path}"{from_here(str(path))}. For a column, set data.label')
-    images = image_folders.files_in(path, rules_of(reader)) if path.is_dir() else []
-    if not images and (path.is_dir() or {*"{*"} & {*str(path)} and not path.exists()):
-        why = "it is not a regular file" if path.is_dir() else "there is no such file"
-        raise ConfigError(
-            f'cannot read "{path}": {why}. Give one file, a folder with a folder of images for each '
-            f'class, or one file per agent, as in data.{key} = "clients/{site_paths.AGENT}.csv"'
-        )
-    listing = "".join(f"{file.relative_to(path)} {file_digest(file)}\n" for file in images)
-    return _sha256(listing.encode()) if images else file_digest(path)
-
-
-def _sha256(data: bytes) -> str:
-    return hashlib.sha256(data).hexdigest()

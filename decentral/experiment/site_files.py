@@ -4,13 +4,14 @@ import hashlib
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from decentral.data import image_folders
-from decentral.data.rank_samples import TableWithSamples, is_per_rank, samples_of
+from decentral.data.rank_samples import RankSamples
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, unclaimed
 from decentral.data.table_migration import rules_of
 from decentral.errors import ConfigError, listed
@@ -18,30 +19,35 @@ from decentral.registry import from_here
 from decentral.state import Array
 
 
-class SiteTable(TableWithSamples):
-    """The table [data] of a run whose ranks have hashed their own files. Copies of the `Experiment` share it, and open no file.
+@dataclass(frozen=True, eq=False)
+class Sites:
+    """The files of a run whose ranks have each hashed their own.
 
     Attributes:
-        digest: The digest of all files.
         agents: The agents with which the run begins.
         ranks: The rank that has hashed the files of each agent.
         own_agents: The agents whose files this process has hashed.
         by_agent: The `site_digests` of each agent.
-        loaded: The data that this rank has read, which later attempts of the run reuse.
+        loaded: The data that this rank has read, by the table [data] as text. Later attempts of the run reuse them.
     """
 
-    def __init__(self, table: Mapping[str, Any], digest: str, agents: Array, ranks: Array):
-        super().__init__(table, getattr(table, "samples", None))
-        self.digest, self.agents, self.ranks = digest, agents, ranks
-        self.own_agents: list[int] = []
-        self.by_agent: dict[int, dict[str, str]] = {}
-        self.loaded: Any = None
+    agents: Array
+    ranks: Array
+    own_agents: list[int]
+    by_agent: dict[int, dict[str, str]]
+    loaded: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def digest(self) -> str:
+        return combined(digests["all"] for digests in self.by_agent.values())
 
 
-def site_digests(table: Mapping[str, Any], node: str, nodes: Sequence[str]) -> dict[str, str]:
+def site_digests(
+    table: Mapping[str, Any], node: str, nodes: Sequence[str], samples: RankSamples | None = None
+) -> dict[str, str]:
     """The digest of a node's name and files as "all", and of its training files as "training". Raises ConfigError."""
-    if is_per_rank(table):
-        digest = samples_of(table).digest(table, node)
+    if samples is not None:
+        digest = samples.digest(table, node)
         return {"all": combined([node, digest]), "training": digest}
     by_key: dict[str, list[str]] = {key: [] for key in FILE_KEYS}
     for key, parts in by_key.items():

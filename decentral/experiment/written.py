@@ -1,4 +1,4 @@
-"""Who set the keys of the table [algorithm]. A parsed table lists all defaults, so its values do not tell."""
+"""Who set the keys of the table [algorithm], by the names that they have in run.json. `Experiment.sources` has it."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -16,12 +16,7 @@ COMPUTED = (Source.FORMULA, Source.TUNED)
 
 
 class AlgorithmTable(dict[str, Any]):
-    """The table [algorithm] with the `origins` of its values, which copies of an `Experiment` keep.
-
-    A key without an origin has its default. The origins have no part in the digest, or in a comparison with `==`.
-    """
-
-    origins: dict[str, Origin]
+    """Old pickles of an `Experiment` name this class; see `pickle_migration`."""
 
 
 def dotted(table: Mapping[str, Any]) -> dict[str, Any]:
@@ -36,20 +31,19 @@ def dotted(table: Mapping[str, Any]) -> dict[str, Any]:
 
 def origin_of(e: Experiment, key: str) -> Origin:
     """Return who set a key of [algorithm] in a configuration. If its value is "auto", the run records who replaces that."""
-    return _origins(e).get(key, Origin(Source.DEFAULT))
+    if not e.sources and key in dotted(e.algorithm):  # It was not parsed, and so has no defaults.
+        return Origin(Source.GIVEN)
+    return e.sources.get(_in_sources(key), Origin(Source.DEFAULT))
 
 
-def _origins(e: Experiment) -> dict[str, Origin]:
-    if isinstance(e.algorithm, AlgorithmTable):
-        return e.algorithm.origins
-    return dict.fromkeys(dotted(e.algorithm), Origin(Source.GIVEN))  # A plain table is as the user wrote it.
+def _in_sources(key: str) -> str:
+    return "algorithm.estimator.name" if key == "estimator" else f"algorithm.{key}"
 
 
 def with_table(e: Experiment, table: Mapping[str, Any], origins: Mapping[str, Origin]) -> Experiment:
     """Return an experiment with another table [algorithm]. The keys that are not in `origins` keep theirs."""
-    algorithm = AlgorithmTable(table)
-    algorithm.origins = {**_origins(e), **origins}
-    return replace(e, algorithm=algorithm)
+    sources = e.sources | {_in_sources(key): origin for key, origin in origins.items()}
+    return replace(e, algorithm=dict(table), sources=sources)
 
 
 def as_tuned(e: Experiment, keys: Iterable[str]) -> Experiment:

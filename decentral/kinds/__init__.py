@@ -1,4 +1,4 @@
-"""How a configured run treats each class of problems: its defaults, data, digests, metrics and export."""
+"""How a configured run treats each class of problems: its keys, data, digests, metrics and export."""
 
 from pkgutil import resolve_name
 from typing import Any

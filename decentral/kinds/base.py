@@ -1,9 +1,9 @@
-"""What a configured run asks of a problem besides its losses: defaults, loading, digests, metrics and export.
+"""What a configured run asks of a problem besides its losses: checks, loading, digests, metrics and export.
 
 `ProblemKind` answers for a problem on arrays, and networks override its answers. `kind_of` selects the kind.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -53,6 +53,8 @@ class ProblemKind:
     """If so, the gradient shows progress, rounding errors matter, and large models too are averaged in float64."""
     is_reusable = True
     """Whether consecutive runs of one process may share the losses."""
+    is_neural = False
+    """Whether the agents start at the initialization of a model, whose evaluation costs as much as many rounds."""
     has_module = False
     """Whether the model is a PyTorch module, which `layout` describes."""
     is_task = False
@@ -72,41 +74,20 @@ class ProblemKind:
         """The roles that the keys of [problem] declare."""
         return Roles(declared(self.problem_class.table or object, "problem."))
 
-    def apply_defaults(self, top: dict[str, Any]) -> None:
-        """Fill in the defaults of a configuration's top level that depend on the problem, and reject what it lacks."""
+    def check_keys(self, top: Mapping[str, Any]) -> None:
+        """Raise ConfigError if the top level of a configuration asks for something that the problem lacks."""
         problem = self.problem_class
         name = top["problem"]["name"]
-        if top.setdefault("x0", problem.x0) == "model" and problem.x0 != "model":
+        if top.get("x0") == "model" and problem.x0 != "model":
             raise ConfigError(f'x0 = "model" requires a PyTorch model; problem "{name}" starts at "{problem.x0}"')
-        if problem.method:
-            top["algorithm"] = {"name": problem.method} | top.get("algorithm", {})
         for gap, other in (("gap", "grad_norm_sq"), ("gap_worst", "grad_norm_sq_worst")):
             if gap in top.get("target", {}) and not problem.convex:
                 raise ConfigError(f"target.{gap} = {top['target'][gap]}: the optimum of {name} is unknown; use {other}")
-        self._apply_data_defaults(name, top.setdefault("data", {}))
+        self._check_data_keys(name, top.get("data", {}))
 
-    def _apply_data_defaults(self, name: str, data: dict[str, Any]) -> None:
-        if self.problem_class.makes_data:
-            if data:
-                raise ConfigError(f'problem "{name}" generates its own data: remove [data]')
-        elif "path" in data or "per_rank" in data:
-            data.setdefault("name", "file")
-        else:
-            data.setdefault("name", "synthetic")
-
-    def metric_defaults(self, metrics: Collection[str], given: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the defaults of [problem] that depend on the run's metrics. `given` is the table as the user wrote it."""
-        return {}
-
-    def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
-        """Return the defaults of [record] that differ from the general ones, whose metrics are given."""
-        if self.problem_class.x0 == "random" and top.x0 != "zero":
-            return {"metrics": ["consensus"]}
-        if not top.data.get("test"):
-            return {}
-        if self.problem_class.targets in ("signs", "classes"):
-            return {"metrics": [*metrics, "test_error"]}
-        return {"metrics": [*metrics, "test_loss"]}
+    def _check_data_keys(self, name: str, data: Mapping[str, Any]) -> None:
+        if self.problem_class.makes_data and data:
+            raise ConfigError(f'problem "{name}" generates its own data: remove [data]')
 
     def describe(self, table: Mapping[str, Any]) -> str:
         """Return the table [problem] in a line."""

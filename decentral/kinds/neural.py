@@ -1,10 +1,10 @@
-"""The defaults of a run that trains a neural network."""
+"""The behavior of a run that trains a neural network."""
 
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral import data, host
+from decentral import host
 from decentral.kinds.base import Configuration, ProblemKind
 
 if TYPE_CHECKING:
@@ -17,29 +17,10 @@ class NeuralKind(ProblemKind):
 
     seeks_exact_optimum = False
     is_reusable = False
-
-    def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
-        if top.x0 == "zero":
-            return super().record_defaults(top, metrics)
-        has_test, has_classes = data.has_test(top.data)
-        if has_test and has_classes:
-            metrics = ["test_loss", "test_error"]
-        elif has_test:
-            metrics = ["test_loss"]
-        else:
-            metrics = ["loss"]
-        return {"metrics": [*metrics, "consensus"], "every": sparse_interval(top.most_rounds)}
+    is_neural = True
 
     def prepare(self, problem: Any, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         host.map_large_arrays(np.asarray(problem.start).nbytes)
 
     def initializes_by_seed(self, e: Configuration) -> bool:
         return bool(e.data)
-
-
-def sparse_interval(rounds: int) -> int:
-    """Return the rounds between rows for 32 to 64 evaluations.
-
-    It is a power of two, so that a run that is resumed with more rounds already has the rows that it needs.
-    """
-    return 1 << max(0, (rounds // 32).bit_length() - 1)

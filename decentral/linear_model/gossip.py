@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from decentral.data import lazy, scratch, sparse
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
-from decentral.data.rank_samples import DividedSamples, TableWithSamples
+from decentral.data.rank_samples import DividedSamples
 from decentral.data.site_paths import names_of
 from decentral.errors import EstimatorError, counted
 from decentral.experiment import Experiment
@@ -111,7 +111,7 @@ def _experiment(keys: dict[str, Any], rows: Rows, ranks: Ranks) -> Experiment:
     else:
         parts = dict(zip(names, _random_parts(count, agents, experiment.seed), strict=True))
     samples = CheckedSamples(rows.X, rows.y, rows.weights, parts)
-    return replace(experiment, data=TableWithSamples(experiment.data, samples))
+    return replace(experiment, samples=samples)
 
 
 def _random_parts(count: int, agents: int, seed: int) -> list[Array]:

@@ -4,7 +4,6 @@ from functools import cache
 from typing import Any
 
 import numpy as np
-from msgspec.structs import replace
 
 from decentral.data import agreement, lazy, scratch, sparse
 from decentral.data.dataset import with_ones
@@ -76,7 +75,7 @@ def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks, most_rotated: i
     """Return the coordinates of a run on these rows. They depend on neither its graph nor its method. COLLECTIVE."""
     data = keys["data"]
     experiment = _any_experiment(keys["problem"]["name"], data["regression"], data["intercept"])
-    experiment = replace(experiment, problem=experiment.problem | keys["problem"])
+    l2 = float(keys["problem"]["l2"])
     X = rows.X
     if data["intercept"] and sparse.is_sparse(X):
         X = sparse.with_ones(X)
@@ -84,7 +83,7 @@ def _coordinates(rows: Rows, keys: dict[str, Any], ranks: Ranks, most_rotated: i
         X = with_ones(lazy.of_array(X))
     own = QuickRows(X, rows.weights, data["fewest_rows"])
     with np.errstate(over="ignore", invalid="ignore"):
-        return preconditioning.coordinates_of(experiment, {ranks.rank: own}, ranks, most_rotated=most_rotated)
+        return preconditioning.coordinates_of(experiment, l2, {ranks.rank: own}, ranks, most_rotated=most_rotated)
 
 
 @cache

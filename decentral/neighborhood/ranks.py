@@ -345,11 +345,12 @@ class Ranks:
         return None
 
     def neighborhood(
-        self, graph: Graph, weights: MixingMatrix, placement: Array, experiment: Any, dtype: str = ""
+        self, graph: Graph, weights: MixingMatrix, placement: Array, experiment: Any, dtype: str = "", run: Any = None
     ) -> Neighborhood:
         """Create this rank's `Neighborhood`, through which its agents exchange messages. This call is COLLECTIVE.
 
         `placement` has the rank of each agent. The seed, the [transport] table and the default of `dtype` come from `experiment`.
+        The ranks compare its canonical form, or that of a `NamedRun`.
         """
         dtype = dtype or experiment.dtype
         if self.comm is None:
@@ -359,7 +360,7 @@ class Ranks:
         table = experiment.transport
         how = (experiment.draws, dtype, table.timeout, table.device_buffers)
         same = {
-            "configuration": f"{crc32(experiment.essence.encode()):08x}",
+            "configuration": f"{crc32((run or experiment).canonical.encode()):08x}",
             "version": version(),
             "kernel implementation": kernels.in_words(),
         }

@@ -53,9 +53,9 @@ class ArrayKind(ModuleKind):
         super().prepare(problem, e, ranks, device)
 
     def fitted(self, dataset: data.Dataset, e: Configuration) -> data.Dataset:
-        if "loss" not in e.problem:  # a subclass with other keys
+        if not e.problem_keys.loss:  # a subclass with other keys
             return dataset
-        return for_loss(dataset, e.problem["loss"])
+        return for_loss(dataset, e.problem_keys.loss)
 
     def takes_numbers(self, table: Mapping[str, Any], from_floats: bool) -> bool:
         if "loss" not in table:  # a subclass with other keys
@@ -67,10 +67,10 @@ class ArrayKind(ModuleKind):
     ) -> Iterator[tuple[str, str]]:
         if problem is not None and problem.model_digest:
             yield "the initial model", problem.model_digest
-        elif model_sizes and is_reference(e.problem.get("model", "")):
+        elif model_sizes and is_reference(e.problem_keys.model):
             from decentral.networks.modules import build_module, module_digest  # imports PyTorch
 
-            module = build_module(e.problem["model"], model_sizes, e.problem["params"], e.seed)
+            module = build_module(e.problem_keys.model, model_sizes, e.problem_keys.params, e.seed)
             yield "the initial model", module_digest(module)
 
     def stored_buffers(self, problem: TorchModule) -> list[Any]:

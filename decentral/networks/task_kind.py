@@ -13,7 +13,6 @@ from decentral.data import Dataset, duplicates
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.estimators.site_batches import with_largest_batch
 from decentral.kinds.base import SITE, Configuration, Evaluator
-from decentral.kinds.neural import sparse_interval
 from decentral.metrics.names import GRADIENTS, TEST_GROUPS
 from decentral.networks import task_agreement, task_digest, task_scores, task_trial
 from decentral.networks.array_kind import ModuleKind
@@ -24,7 +23,6 @@ from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
 from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_device
 from decentral.problems.neural import optimizer_rule_of
-from decentral.registry import named
 from decentral.releases import Former
 from decentral.storage.run_record import DataFacts, Holding
 
@@ -34,8 +32,6 @@ if TYPE_CHECKING:
     from decentral.neighborhood.ranks import Ranks
 
 log = logs.Logger(__name__)
-LEAST_INTERVAL = 16
-"""The least default of record.every. Averaging the models costs as many bytes as 16 rounds at 2 bits."""
 
 
 class TaskKind(ModuleKind):
@@ -47,30 +43,12 @@ class TaskKind(ModuleKind):
 
     # --- configuration ---
 
-    def apply_defaults(self, top: dict[str, Any]) -> None:
-        super().apply_defaults(top)
-        top.setdefault("dtype", "model")
-        algorithm = top.setdefault("algorithm", {})
-        estimator = named(algorithm.get("estimator", {}), "algorithm.estimator")
-        if estimator.setdefault("name", "sgd") in ("sgd", "svrg", "l-svrg"):
-            estimator.setdefault("batch", 32)
-        algorithm["estimator"] = estimator
-
-    def _apply_data_defaults(self, name: str, data: dict[str, Any]) -> None:
+    def _check_data_keys(self, name: str, data: Mapping[str, Any]) -> None:
         for key in data:
             if key not in ("split", "weighting"):
                 raise ConfigError(
                     f"data.{key} is given, but a task brings its own data: [data] takes only the keys split and weighting"
                 )
-
-    def metric_defaults(self, metrics: Collection[str], given: Mapping[str, Any]) -> dict[str, Any]:
-        """The gradient of a subsample is not zero at the optimum, so a gradient metric takes all samples."""
-        if _has_gradient_metric(metrics) and not given.keys() & {"loss_samples", "gradient_samples"}:
-            return {"gradient_samples": 0}
-        return {}
-
-    def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
-        return {"metrics": ["test", "consensus"], "every": max(sparse_interval(top.most_rounds), LEAST_INTERVAL)}
 
     def describe(self, table: Mapping[str, Any]) -> str:
         arguments = [f"{key} = {value}" for key, value in table["params"].items()]
@@ -80,8 +58,8 @@ class TaskKind(ModuleKind):
 
     def load(self, e: Configuration, ranks: Ranks) -> Task:
         task = ranks.together(lambda: load_task(e))
-        if is_object(e.problem["task"]):
-            task_agreement.check_object(e.problem["task"], task, ranks)
+        if is_object(e.problem_keys.task):
+            task_agreement.check_object(e.problem_keys.task, task, ranks)
         return task
 
     def dtype(self, e: Configuration, source: Task) -> str:
@@ -141,7 +119,7 @@ class TaskKind(ModuleKind):
             problem.marks_site_means = False
 
     def initializes_by_seed(self, e: Configuration) -> bool:
-        if is_object(e.problem["task"]):
+        if is_object(e.problem_keys.task):
             raise ConfigError('a random x0 builds the task with other seeds: give problem.task as "file.py:function"')
         return True
 
@@ -157,7 +135,7 @@ class TaskKind(ModuleKind):
             yield from problem.digests.items()
             return
         task = load_task(e)
-        has_workers = e.problem["workers"] > 0
+        has_workers = e.problem_keys.workers > 0
         yield task_digest.of_data(task, has_workers).described("the data")
         yield INITIAL_MODEL, task_digest.of_model(task)
         for agent in sites:
@@ -172,7 +150,7 @@ class TaskKind(ModuleKind):
         return [problem.module.get_buffer(name) for name in problem.training_mode.places]
 
     def unverifiable(self, e: Configuration) -> str:
-        if is_object(e.problem["task"]):
+        if is_object(e.problem_keys.task):
             return "a Task object"
         return ""
 
@@ -292,7 +270,7 @@ def _holdings(problem: TaskProblem) -> dict[int, dict[str, Any]]:
 
 def _data_facts(e: Configuration, task: Task, entries: list[dict[str, Any]]) -> DataFacts:
     """Return the entry "data" of run.json, from the `_holdings` of all agents."""
-    table = named(e.data.get("split", "iid"), "data.split")
+    table = dict(e.data_keys.split)
     split = table.pop("name", "iid")
     if table:
         split += f"({', '.join(f'{key}={value}' for key, value in table.items())})"

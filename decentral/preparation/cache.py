@@ -10,6 +10,7 @@ from decentral.data import scratch, sparse
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data
 from decentral.experiment.graphs import topologies
+from decentral.experiment.named_run import NamedRun
 from decentral.experiment.own_data import has_free_intercept
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood.ranks import Ranks
@@ -86,7 +87,7 @@ class Cache(dict[str, Any]):
 _last = Cache()
 
 
-def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
+def cache_for(e: Experiment, run: NamedRun, ranks: Ranks, variant: object) -> Cache:
     """The cache of the last set-up if it had the same setting and `variant` of its losses, else a new one.
 
     Nothing is shared under MPI, where all ranks would have to agree, nor with users' code, which may have changed.
@@ -95,22 +96,22 @@ def cache_for(e: Experiment, ranks: Ranks, variant: object) -> Cache:
     global _last
     if ranks.comm is not None or not scratch.may_use_files():
         return Cache()
-    if "prox" in e.problem or not e.kind.is_reusable:
+    if e.problem_keys.has_prox or not e.kind.is_reusable:
         return Cache()
-    topology, problem = e.graph.topology, e.problem["name"]
+    topology, problem = e.graph.topology, e.problem_keys.name
     built_in_graph = topology.startswith("file:") or topologies.family_of(topologies.parse(topology)[0])
-    if not built_in_graph or problem not in problems.NAMES or ":" in str(e.data.get("name")):
+    if not built_in_graph or problem not in problems.NAMES or ":" in e.data_keys.name:
         return Cache()
-    setting = _deciding_keys(e) | {"derived": (e.gone, e.objective, has_free_intercept(e), variant)}
+    setting = _deciding_keys(e, run) | {"derived": (e.gone, e.objective, has_free_intercept(e), variant)}
     if _last.setting != setting:
         _last.previous = None
         _last = Cache(setting, _last)
     return _last
 
 
-def _deciding_keys(e: Experiment) -> Setting:
+def _deciding_keys(e: Experiment, run: NamedRun) -> Setting:
     """Return each key that may decide the graph, the data or the losses, with the digest of a file in place of its path."""
-    values = {**e.settings, **e.contents}
+    values = {**e.by_key, **run.contents}
     return {
         key: repr(value)
         for key, value in values.items()

@@ -10,7 +10,6 @@ from decentral import logs, problems
 from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, exchanges_mean
 from decentral.algorithms.base import Algorithm, compressor_of
 from decentral.algorithms.checks import declared, tolerates_failures
-from decentral.data import sample_weights
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.estimators.site_batches import has_site_batches
@@ -62,7 +61,7 @@ def check_weights(e: Experiment, method: Algorithm, weights: MixingMatrix) -> No
             f'graph.weights = "{weights.name}" needs all edges in every round: leave it out, or else leave out '
             "network.sleep and transport.patience, and set network.retransmit = true if messages are lost"
         )
-    if e.problem["name"] == "consensus":  # nor are they suggested
+    if e.problem_keys.name == "consensus":  # nor are they suggested
         if weights.masses is not None:
             raise ConfigError(
                 f'with graph.weights = "{weights.name}", the agents of the problem "consensus" would agree on a mean that '
@@ -170,11 +169,11 @@ def check_batches(e: Experiment, estimator: Any) -> None:
 
 def check_sample_weights(e: Experiment) -> None:
     """Raise ConfigError if the data have weights that nothing would apply."""
-    if sample_weights.KEY not in e.data:
+    if not e.data_keys.has_sample_weights:
         return
-    if e.problem["name"] not in problems.LINEAR:
+    if e.problem_keys.name not in problems.LINEAR:
         raise ConfigError(
-            f'data.sample_weight works with the built-in linear models and softmax, but the problem is "{e.problem["name"]}": remove it'
+            f'data.sample_weight works with the built-in linear models and softmax, but the problem is "{e.problem_keys.name}": remove it'
         )
     if e.device != "cpu":
         raise ConfigError(f'data.sample_weight works on the CPU only, and device is "{e.device}": set device = "cpu"')
@@ -218,10 +217,10 @@ def why_unweighted(method: Algorithm) -> str:
 
 
 def check_weighting(e: Experiment, method: Algorithm, problem: Problem, sizes: Array) -> None:
-    """Raise ConfigError if the agents should count by their samples, cannot, and have unequal numbers of them."""
-    if not e.weights_by_samples or weights_of(problem) is not None:
+    """Raise ConfigError if agents that should count by their samples cannot, and have unequal numbers of them."""
+    if weights_of(problem) is not None:
         return
-    if sizes.max() - sizes.min() <= 1 and sample_weights.KEY not in e.data:
+    if sizes.max() - sizes.min() <= 1 and not e.data_keys.has_sample_weights:
         return
     why = why_unweighted(method)
     if not why:

@@ -16,7 +16,6 @@ import numpy as np
 
 from decentral import host, logs
 from decentral.data import image_folders, lazy, scratch
-from decentral.data.site_paths import FILE_KEYS
 from decentral.data.table_migration import rules_of
 from decentral.errors import DataError, listed
 from decentral.experiment import Experiment, memory
@@ -69,12 +68,12 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
 
 def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
     """Whether the data files have the same sizes and sampled content on all ranks. COLLECTIVE."""
-    if "path" not in e.data or ranks.size == 1:
+    if not e.data_keys.path or ranks.size == 1:
         return True
     stamps = []
-    for key in FILE_KEYS:
-        with suppress(KeyError, TypeError, ValueError, OSError, DataError):  # The key names no file here.
-            stamps.append(stamp(Path(e.data[key]).expanduser(), e.data.get("reader")))
+    for path in e.data_keys.files.values():
+        with suppress(ValueError, OSError, DataError):  # The key names no file here.
+            stamps.append(stamp(Path(path).expanduser(), e.data_keys.reader))
     differs = stamps != ranks.share(lambda: stamps)
     return not ranks.sum(np.array([float(differs)]))[0]
 

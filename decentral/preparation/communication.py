@@ -11,6 +11,7 @@ from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph, build_mixing
 from decentral.experiment.graphs import is_saved_object, topologies
+from decentral.experiment.named_run import NamedRun
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.meter import Meter
@@ -92,14 +93,20 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
 
 
 def neighborhood(
-    e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, device: Device | None, dtype: str
+    e: Experiment,
+    ranks: Ranks,
+    graph: Graph,
+    weights: MixingMatrix,
+    device: Device | None,
+    dtype: str,
+    run: NamedRun | None = None,
 ) -> Neighborhood:
     """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE."""
     network = e.network
     meter = None
     if e.time.is_per_agent:
         _check_time(e)
-        Rates.read(e, graph, ranks)  # Refuse invalid attributes before the search for step sizes.
+        Rates.read(e.time, e.gone, graph, ranks)  # Refuse invalid attributes before the search for step sizes.
         meter = Meter(graph.n_arcs)
     if network.loss and network.retransmits(e.method()[0]):
         log.info("lost messages are sent again (network.retransmit), and bytes and modelled time count every attempt")
@@ -110,7 +117,7 @@ def neighborhood(
         weights = Unreliable(weights, network.loss, network.burst, network.sleep)
     placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
     checks.check_faults(e, graph, placement, ranks.size)
-    hood = ranks.neighborhood(graph, weights, placement, e, dtype)
+    hood = ranks.neighborhood(graph, weights, placement, e, dtype, run)
     hood.meter = meter
     if device is not None:
         hood.to_device(device)

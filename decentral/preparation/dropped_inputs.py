@@ -35,9 +35,9 @@ def _stamps(e: Experiment) -> dict[str, list[int]]:
     """Return the stamps of the files that only rank 0 reads, by key. Other hosts need not have these files."""
     paths = {}
     if not is_per_agent(e.data):
-        paths = {key: e.data[key] for key in FILE_KEYS if isinstance(e.data.get(key), str)}
+        paths = dict(e.data_keys.files)
     if starts.is_file(e.x0):
-        paths["x0"] = e.x0
+        paths["x0"] = str(e.x0)
     stamps = {}
     for key, path in paths.items():
         with suppress(OSError, ValueError):

@@ -57,7 +57,7 @@ def block(e: Experiment, setup: Setup, sizes: Array, restart: int) -> int:
 
 def shorter_round(e: Experiment, setup: Setup, sizes: Array, restart: int) -> dict[str, Any]:
     """Return fewer local steps, with their step size and estimator, if they save time in a run that extrapolates. Else nothing."""
-    has_open_round = auto_rounds.chooses_local_steps(e) and e.algorithm.get("step_size", "auto") == "auto"
+    has_open_round = auto_rounds.chooses_local_steps(e) and getattr(e.method()[0], "step_size", "auto") == "auto"
     if not has_open_round or not block(e, setup, sizes, restart):
         return {}
     samples = int(sizes.max())
@@ -80,7 +80,7 @@ def _why_not(e: Experiment, setup: Setup) -> str:
         return "it needs a smooth convex problem"
     if estimator.name not in ESTIMATORS:
         return f'it needs the estimator "full", "saga" or "svrg", and the run has "{estimator.name}"'
-    if not e.schedule.is_constant or e.algorithm.get("decay"):
+    if not e.schedule.is_constant or e.method_keys.has_decay:
         return "it needs a constant step size"
     if not e.network.is_reliable or e.transport.patience or setup.graph.changes is not None:
         return "it needs a static graph on which every message arrives"

@@ -46,11 +46,11 @@ class StoredGraph:
     gone: list[int]
 
     @classmethod
-    def read(cls, e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None) -> StoredGraph:
-        """Read the record of the run of `checkpoint`, or else that in the folder of `e`. COLLECTIVE."""
+    def read(cls, e: Experiment, own_folder: Path, ranks: Ranks, checkpoint: Checkpoint | None) -> StoredGraph:
+        """Read the record of the run of `checkpoint`, or else that in `own_folder`. COLLECTIVE."""
 
         def read_entries() -> tuple[str, dict[str, Any], list[int]]:
-            folder = checkpoint.path.parents[1] if checkpoint else e.folder
+            folder = checkpoint.path.parents[1] if checkpoint else own_folder
             record = read_run_record(folder)
             return str(folder), record.graph.content, record.lost_agents
 

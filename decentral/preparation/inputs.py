@@ -15,11 +15,12 @@ from typing import Any
 
 import numpy as np
 
-from decentral import logs, problems
+from decentral import logs
 from decentral._version import __version__
 from decentral.data import Dataset, lazy, scratch, sparse
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, build_graph
+from decentral.experiment.named_run import NamedRun
 from decentral.kinds.base import SITE
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
@@ -43,7 +44,7 @@ def _cheap_digests(e: Experiment, with_libraries: bool = False, line_end: bytes 
             yield f"the code of {key}", code_digest(name, with_libraries, line_end)
     if "graph.topology" in named:
         yield GRAPH, _graph_digest(e)
-    if name := task_loading.present_name(e.problem.get("task")):
+    if name := task_loading.present_name(e.problem_keys.task):
         yield task_loading.TASK_OBJECT, name
     yield from _built_in_digests(e)
 
@@ -58,7 +59,7 @@ def _graph_digest(e: Experiment) -> str:
 def _built_in_digests(e: Experiment) -> Iterator[tuple[str, str]]:
     """Yield the digests of this package's code in the components. Those of another version have other descriptions."""
     method, estimator = e.method()
-    kinds = {"problem": problems.load(e.problem["name"]), "estimator": type(estimator)}
+    kinds = {"problem": e.kind.problem_class, "estimator": type(estimator)}
     if dataclasses.is_dataclass(compressor := getattr(method, "compressor", None)):
         kinds["compressor"] = type(compressor)
     kinds["method"] = type(method)  # It may import the others, so it comes last.
@@ -86,7 +87,7 @@ def _data_digests(e: Experiment, data: Data | None = None) -> Iterator[tuple[str
 def references(e: Experiment) -> dict[str, str]:
     """Return the user's functions and classes that the configuration names, by their keys."""
     found = {}
-    pending: dict[str, Any] = {"algorithm": e.algorithm, "problem": e.problem, "data.name": e.data.get("name")}
+    pending: dict[str, Any] = {"algorithm": e.algorithm, "problem": e.problem, "data.name": e.data_keys.name}
     pending["record.metrics"] = dict(enumerate(e.record.metrics))
     topology = e.graph.topology
     pending["graph.topology"] = topology if ":" in topology else ":".join(topology.rsplit(".", 1))
@@ -116,9 +117,10 @@ def _loaded_digests(e: Experiment, setup: Setup) -> Iterator[tuple[str, str]]:
     yield from e.kind.digests(e, getattr(setup.problem, "model_sizes", None), setup.problem)
 
 
-def _files(e: Experiment) -> dict[str, str]:
+def _files(run: NamedRun) -> dict[str, str]:
     """Return a digest of each file that the configuration names or its code imports, by path. They serve to name a change."""
-    files = {e.settings[key]: digest[:16] for key, digest in e.contents.items() if isinstance(digest, str)}
+    e = run.experiment
+    files = {e.by_key[key]: digest[:16] for key, digest in run.contents.items() if isinstance(digest, str)}
     files = {path: digest for path, digest in files.items() if not is_reference(path)}
     for reference in references(e).values():
         for path, digest in code_files(reference).items():
@@ -126,26 +128,27 @@ def _files(e: Experiment) -> dict[str, str]:
     return files
 
 
-def described(e: Experiment, setup: Setup) -> dict[str, Any]:
+def described(run: NamedRun, setup: Setup) -> dict[str, Any]:
     """Return the entry "inputs" of a tuning journal."""
-    return RunRecord(inputs=of_setup(e, setup)).content
+    return RunRecord(inputs=of_setup(run, setup)).content
 
 
-def of_setup(e: Experiment, setup: Setup) -> Inputs:
+def of_setup(run: NamedRun, setup: Setup) -> Inputs:
     """Return the digests of a run."""
+    e = run.experiment
     digests = dict(chain(_cheap_digests(e), _loaded_digests(e, setup)))
-    inputs = Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=_files(e))
+    inputs = Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=_files(run))
     if getattr(setup.problem, "has_all_samples", False):
         inputs.has_all_samples = True
     return inputs
 
 
-def changed_files(e: Experiment, record: RunRecord) -> list[str]:
+def changed_files(run: NamedRun, record: RunRecord) -> list[str]:
     """Return the paths of the files that differ from the record's. Old records do not tell."""
     stored = record.inputs.files
     if not stored:
         return []
-    return list(_differences(_files(e).items(), stored))
+    return list(_differences(_files(run).items(), stored))
 
 
 def sites_of(record: RunRecord) -> list[int]:

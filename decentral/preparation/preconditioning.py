@@ -13,7 +13,6 @@ from decentral import logs, problems
 from decentral.data import agreement, lazy, partition, sparse
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_summaries import InBatches
-from decentral.data.sites import FEWEST_ROWS
 from decentral.errors import DataError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data
@@ -95,29 +94,35 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readin
         )
         return data
     rows = _rows(e, data, own, ranks)
+    assert data.l2 is not None
     # Stored coordinates may lack the directions that only the second pass finds.
-    if earlier is not None and _fits(earlier, coordinates_of(e, rows, ranks, look_twice=False)):
+    if earlier is not None and _fits(earlier, coordinates_of(e, data.l2, rows, ranks, look_twice=False)):
         return replace(data, coordinates=earlier)
-    return replace(data, coordinates=coordinates_of(e, rows, ranks))
+    return replace(data, coordinates=coordinates_of(e, data.l2, rows, ranks))
 
 
 def coordinates_of(
-    e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True, most_rotated: int | None = None
+    e: Experiment,
+    l2: float,
+    rows: Mapping[int, Rows],
+    ranks: Ranks,
+    look_twice: bool = True,
+    most_rotated: int | None = None,
 ) -> AnyCoordinates:
     """Return the coordinates for the pooled samples, given the dense or sparse ones of each local agent. COLLECTIVE.
 
     `most_rotated` lowers `MOST_ROTATED` for dense samples.
     """
     if sparse.is_sparse(next(iter(rows.values())).X):
-        return _sparse_coordinates(e, rows, ranks, look_twice)
-    return _coordinates(e, rows, ranks, look_twice, most_rotated)
+        return _sparse_coordinates(e, l2, rows, ranks, look_twice)
+    return _coordinates(e, l2, rows, ranks, look_twice, most_rotated)
 
 
 def _rows(e: Experiment, data: Data, own: Array, ranks: Ranks) -> dict[int, Rows]:
     """Return the samples of this rank's agents. The files of sites are treated alike on any number of ranks. COLLECTIVE."""
     fewest_rows = 1
     if data.shares is not None and (ranks.size > 1 or not is_per_rank(e.data)):
-        fewest_rows = e.data.get("fewest_rows", FEWEST_ROWS)
+        fewest_rows = e.data_keys.fewest_rows
     X, _, ptr = ranks.together(lambda: partition(data.dataset, data.owner, own))
     weights = data.weights_of(own)
     rows = {}
@@ -152,7 +157,9 @@ def _fits(earlier: AnyCoordinates, present: AnyCoordinates) -> bool:
     return earlier.features == present.features and earlier.directions >= present.directions
 
 
-def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool) -> SparseCoordinates:
+def _sparse_coordinates(
+    e: Experiment, l2: float, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool
+) -> SparseCoordinates:
     """Like `_coordinates`, for sparse samples. COLLECTIVE."""
     features = next(iter(rows.values())).X.shape[1]
     own_sums = {agent: own.sparse_sums() for agent, own in rows.items()}
@@ -165,15 +172,19 @@ def _sparse_coordinates(e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, l
     _require_finite(mean_square)
 
     columns = features - _has_intercept(e)
-    l2 = float(e.problem["l2"])
     heavy, factor = heaviest(mean[:columns], mean_square[:columns], _largest_curvature(e), l2)
     heavy = np.append(heavy, np.arange(columns, features))
-    block = _coordinates(e, {agent: own.dense_columns(heavy) for agent, own in rows.items()}, ranks, look_twice)
+    block = _coordinates(e, l2, {agent: own.dense_columns(heavy) for agent, own in rows.items()}, ranks, look_twice)
     return SparseCoordinates(features, heavy, block, factor, l2 * factor**2)
 
 
 def _coordinates(
-    e: Experiment, rows: Mapping[int, Rows], ranks: Ranks, look_twice: bool = True, most_rotated: int | None = None
+    e: Experiment,
+    l2: float,
+    rows: Mapping[int, Rows],
+    ranks: Ranks,
+    look_twice: bool = True,
+    most_rotated: int | None = None,
 ) -> Coordinates:
     """Return the coordinates for the pooled samples, given those of each local agent. COLLECTIVE.
 
@@ -198,7 +209,7 @@ def _coordinates(
     correlation = pooled_products(2 if is_narrow and not is_nonsmooth else 1)
 
     center = np.zeros(features)
-    penalty = np.full(features, float(e.problem["l2"]))
+    penalty = np.full(features, float(l2))
     if has_free_intercept(e):
         center[:-1] = mean[:-1]
         penalty[-1] = 0.0
@@ -218,11 +229,11 @@ def _coordinates(
 
 
 def _has_intercept(e: Experiment) -> bool:
-    return bool(e.data.get("intercept"))
+    return e.data_keys.writes_intercept
 
 
 def _largest_curvature(e: Experiment) -> float:
-    return assumed_curvature(problems.load(e.problem["name"]))
+    return assumed_curvature(e.kind.problem_class)
 
 
 def _require_finite(moments: Array) -> None:

@@ -27,12 +27,13 @@ from decentral.estimators import Oracle, site_batches
 from decentral.estimators.sampling import by_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.training import least_batch
-from decentral.experiment import Experiment, epochs, memory, own_data, starts
+from decentral.experiment import Experiment, defaults, epochs, memory, own_data, starts
 from decentral.experiment.assembly import Data, build_graph
-from decentral.experiment.default_length import DefaultTarget
+from decentral.experiment.defaults import Default
 from decentral.experiment.from_python import as_experiment
-from decentral.experiment.resolved import resolve_run
-from decentral.experiment.site_files import SiteTable
+from decentral.experiment.named_run import NamedRun
+from decentral.experiment.schema import Top
+from decentral.experiment.spacing import record_every
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
 from decentral.metrics.names import GAPS
@@ -45,7 +46,6 @@ from decentral.preparation import (
     inputs,
     objective,
     preconditioning,
-    rows,
     same_code,
     sites,
 )
@@ -53,6 +53,7 @@ from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.graph_migration import StoredGraph
 from decentral.preparation.losses import Losses, is_large, of_rank
 from decentral.preparation.reading import Reading
+from decentral.preparation.settings import Settings, length_of, settle, with_rows, work_of
 from decentral.preparation.starting_points import starting_points, unify_start
 from decentral.problems import Problem
 from decentral.problems.on_device import evaluated
@@ -117,8 +118,8 @@ def setup(
         built = build(
             experiment, ranks, checkpoint, with_optimum=optimum, formulas=formulas, restart=again, losses=losses
         )
-    if isinstance(experiment.target, DefaultTarget):  # No target ends the user's own loop.
-        return built.amended(rounds=experiment.target.without.rounds)
+    if defaults.has_default_target(experiment):  # No target ends the user's own loop.
+        return built.amended(rounds=Top().rounds)
     return built
 
 
@@ -136,10 +137,11 @@ def build(
     keep_graph: bool = False,
 ) -> Setup:
     """Make both stages of the set-up, `load_problem` and `complete`. The last two arguments are a `Reading`. COLLECTIVE."""
-    reading = Reading(first_reader, graph_folder=e.folder if keep_graph else None)
+    run = sites.hashed(e, ranks)
+    reading = Reading(first_reader, graph_folder=run.folder if keep_graph else None)
     if checkpoint is not None:
         reading = Reading.of(e, checkpoint)
-    loaded = load_problem(e, ranks, checkpoint, reading, with_optimum=with_optimum, losses=losses)
+    loaded = load_problem(run, ranks, checkpoint, reading, with_optimum=with_optimum, losses=losses)
     with closed_on_error(loaded.setup):
         return complete(loaded, checkpoint, formulas=formulas, restart=restart, searches=searches)
 
@@ -159,12 +161,16 @@ class Loaded:
     """The first stage of a set-up. It has what the choice of a checkpoint needs, and no search has run.
 
     Attributes:
+        experiment: The configuration of the agents that remain of `run`, as the release that began it reads their data.
+        weighting: The value of data.weighting that the losses should have.
         setup: Its method still has "auto", and it lacks the starting points and the length.
         sizes: The number of samples of every agent, shape (N,).
         warnings: What this stage has logged, and the run must record.
     """
 
+    run: NamedRun
     experiment: Experiment
+    weighting: Default
     ranks: Ranks
     setup: Setup
     facts: Facts
@@ -181,16 +187,27 @@ class Loaded:
         if self.experiment.epochs and epochs.has_open_steps(method):
             method = method.tuned(self.facts if self.facts.L > 0 else self.facts.with_smoothness(1.0))
         dtype = str(self.setup.hood.dtype)
-        return resolve_run(self.experiment, dtype, method, self.setup.oracle.estimator, self.sizes.tolist())
+        return length_of(self.experiment, dtype, method, self.setup.oracle.estimator, self.sizes.tolist())
+
+    def settings(
+        self, setup: Setup, checkpoint: Checkpoint | None = None, is_fit: bool = False, other_bytes: float = 0.0
+    ) -> Settings:
+        """Return the settings of the `setup` that `complete` has made of this, with the same checkpoint."""
+        work = work_of(self.experiment, setup, self.facts, checkpoint, is_fit)
+        settings = settle(self.run, self.experiment, setup, self.weighting, work, other_bytes)
+        if settings.spacing.every > setup.resolved.every:
+            log.info(settings.spacing.notice)
+        return settings
 
 
 @np.errstate(over="ignore", invalid="ignore")
 def load_problem(
-    e: Experiment,
+    run: NamedRun,
     ranks: Ranks,
     checkpoint: Checkpoint | None,
     reading: Reading,
     *,
+    remaining: Experiment | None = None,
     with_optimum: bool = True,
     losses: Problem | None = None,
 ) -> Loaded:
@@ -198,25 +215,24 @@ def load_problem(
 
     Args:
         checkpoint: The checkpoint that the run may continue from.
+        remaining: The configuration of the remaining agents, if the run has lost some.
         with_optimum: Whether to compute the optimal value F* if the configuration records the optimality gap.
         losses: The loss functions of the graph nodes that this rank simulates, in place of the configured problem.
     """
-    if not isinstance(e.data, SiteTable):
-        e = sites.hashed(e, ranks)
-    e = reading.applied(e)
+    e = reading.applied(remaining or run.experiment)
     stored = None
     if reading.graph_folder is not None:
-        stored = StoredGraph.read(e, ranks, checkpoint)
+        stored = StoredGraph.read(e, reading.graph_folder, ranks, checkpoint)
         e = stored.with_order(e)
     # A run that another version began may have other rows or another graph than new runs of the same setting.
     cache = Cache()
     keeps_coordinates = reading.coordinates is not None or reading.is_continued
     if losses is None and not reading.first_reader and stored is None and not keeps_coordinates:
-        cache = cache_for(e, ranks, _variant_of_losses(e))
+        cache = cache_for(e, run, ranks, _variant_of_losses(e))
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
     workers = 0
     if e.kind.is_task:
-        workers = e.problem["workers"]
+        workers = e.problem_keys.workers
     if warning := binding_warning(kernels.threads, ranks, workers):
         log.warning(Notice.of(Topic.SPEED, warning))
 
@@ -231,20 +247,21 @@ def load_problem(
         device = communication.choose_device(e, ranks, for_problem=losses is None)
         if losses is None:
             source = e.kind.load(e, ranks)
-            e = same_code.require(e, ranks)  # Loading may have extended the import path.
-            e = objective.for_source(e, source, graph, ranks)
-            hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
+            run = same_code.require(run, ranks)  # Loading may have extended the import path.
+            e = objective.by_format(e, run.sites, graph, ranks)
+            weighting = objective.weighting(e, source)
+            hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source), run)
             cleanup.enter_context(closed_on_error(hood))
             if trouble := ranks.trouble():
                 log.warning(Notice.of(Topic.SPEED, trouble))
-            can_weight = not checks.why_unweighted(method)
-            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading, can_weight))
-            e = objective.with_problem(e, local.table)
+            by_samples = weighting.value == "samples" and not checks.why_unweighted(method)
+            local = cache.once("losses", lambda: of_rank(e, run.sites, source, ranks, hood, reading, by_samples))
         else:
-            e = same_code.require(e, ranks)
-            hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype)
+            run = same_code.require(run, ranks)
+            hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype, run)
             cleanup.enter_context(closed_on_error(hood))
-            local = Losses(None, losses, e.problem)
+            local = Losses(None, losses)
+            weighting = defaults.value_of(e, "data.weighting")
         problem = local.problem
         preconditioning.announce(e, local.data)
         unify_start(e, problem, ranks)
@@ -271,7 +288,8 @@ def load_problem(
         sizes[hood.agents] = problem.sizes
         sizes = hood.sum(sizes)
         if losses is None:
-            checks.check_weighting(e, method, problem, sizes)
+            if weighting.value == "samples":
+                checks.check_weighting(e, method, problem, sizes)
             if checkpoint is None:
                 own_data.require_intercept(e)
         everybody = graph.n_agents + len(e.gone)
@@ -295,7 +313,8 @@ def load_problem(
         )
         extrapolation.check(e, setup)
         facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
-        return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum, list(dict.fromkeys(warnings + logged)))
+        warnings = list(dict.fromkeys(warnings + logged))
+        return Loaded(run, e, weighting, ranks, setup, facts, sizes, cache, with_optimum, warnings)
 
 
 @np.errstate(over="ignore", invalid="ignore")
@@ -332,15 +351,17 @@ def complete(
         first = checkpoint.first if checkpoint is not None else 0
         setup = _with_length(setup, resolved, e, first)
         results = _search_results(e, setup.method, loaded.cache, searches)
-        unresolved = Searches(e, setup, loaded.facts, ranks, results)
+        unresolved = Searches(e, loaded.run, setup, loaded.facts, ranks, results)
         setup = resolve(unresolved, checkpoint, formulas, restart, history)
         if saves_time and (values := extrapolation.shorter_round(e, setup, loaded.sizes, restart)):
             setup = resolve(_with_given(unresolved, values), checkpoint, formulas, restart, history)
         setup = setup.amended(extrapolate_every=extrapolation.block(e, setup, loaded.sizes, restart))
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
-        resolved = rows.spaced(resolved, e, setup, loaded.facts, checkpoint, is_fit=saves_time)
-        setup = _with_length(setup, resolved, e, first)
+        spacing = record_every(e, resolved.rounds, work_of(e, setup, loaded.facts, checkpoint, is_fit=saves_time))
+        if spacing.notice:
+            log.info(spacing.notice)
+        setup = _with_length(setup, with_rows(resolved, spacing), e, first)
         warnings = list(setup.warnings)
         if e.epochs:
             warnings += epochs.coverage_warnings(e, setup, loaded.sizes.tolist())
@@ -376,8 +397,8 @@ def _with_length(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int)
 
 def _variant_of_losses(e: Experiment) -> tuple[object, ...]:
     """Return what decides the weights and the coordinates of the losses, besides the samples and [problem]."""
-    can_weight = e.weights_by_samples and not checks.why_unweighted(e.method()[0])
-    return can_weight, objective.keeps_coordinates(e), e.published, e.data.get("fewest_rows")
+    can_weight = own_data.weights_by_samples(e) and not checks.why_unweighted(e.method()[0])
+    return can_weight, defaults.keeps_coordinates(e), e.published, e.data_keys.fewest_rows
 
 
 def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
@@ -432,7 +453,7 @@ def _drop_unfit_data(cache: Cache, e: Experiment, data: Data | None) -> None:
     """Keep the next set-up from reusing a fallback data set, or one that is too large to stay in memory."""
     if data is None:
         return
-    if data.dataset.name != e.data["name"]:
+    if data.dataset.name != e.data_keys.name:
         cache.clear()  # the real data set may be available next time
     elif sparse.nbytes(data.dataset.X) > MAX_DATA:
         del cache["losses"]

@@ -1,15 +1,12 @@
 """How a run reads its data file and its graph file. One that an earlier release began keeps reading them as that did."""
 
-from copy import copy
 from dataclasses import dataclass
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from decentral import logs, problems
 from decentral._version import __version__
 from decentral.data.table_migration import LENIENT_READER, READER
-from decentral.experiment import Experiment
+from decentral.experiment import Experiment, meanings
 from decentral.problems.sparse_coordinates import AnyCoordinates, restored
 from decentral.releases import Former
 from decentral.storage.checkpoint import Checkpoint
@@ -28,6 +25,7 @@ class Reading:
         coordinates: With problem.precondition, those of the state that the run continues from.
         is_continued: Whether there is such a state, of a run that may be preconditioned.
         begun_by: The version that began the run of a task, if it was another.
+        l2: The value of problem.l2 that the first attempt has found. Later ones may lack the weights of lost agents.
     """
 
     first_reader: bool = False
@@ -36,14 +34,15 @@ class Reading:
     coordinates: AnyCoordinates | None = None
     is_continued: bool = False
     begun_by: str = ""
+    l2: float | None = None
 
     @classmethod
     def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
         """Return the reading with which the run of a checkpoint began."""
-        has_file = e.data.get("name") == "file"
+        has_file = e.data_keys.name == "file"
         reader = None
         began_with = checkpoint.reader or LENIENT_READER
-        if has_file and not checkpoint.first_reader and began_with != e.data.get("reader", READER):
+        if has_file and not checkpoint.first_reader and began_with != (e.data_keys.reader or READER):
             reader = began_with
         graph_folder = None
         if e.graph.topology.startswith("file:") and checkpoint.path.name:
@@ -65,6 +64,4 @@ class Reading:
         if self.reader is None:
             return e
         log.info(f"the run reads its data as version {self.reader} did, with which it began")
-        data = copy(e.data)  # a SiteTable keeps its attributes
-        data["reader"] = self.reader
-        return replace(e, data=data)
+        return meanings.with_reader(e, self.reader)

@@ -4,7 +4,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral.errors import DataError
-from decentral.experiment import Experiment
+from decentral.experiment import Experiment, own_data
 from decentral.experiment.assembly import Data
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
@@ -26,7 +26,7 @@ def normalized(e: Experiment, data: Data, own: Array, ranks: Ranks) -> Data:
     if not 0 < weights.sum() < np.inf:
         raise DataError(f"the weights of data.sample_weight add up to {weights.sum():g}: give a positive, finite sum")
     factors = np.zeros(agents.max() + 1)
-    if e.weights_by_samples:
+    if own_data.weights_by_samples(e):
         factors[agents] = rows.sum() / weights.sum()
     elif weights.all():
         factors[agents] = rows / weights

@@ -24,8 +24,7 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, Notice, Topic, several
 from decentral.experiment import Experiment
 from decentral.experiment.from_python import as_experiment
-from decentral.experiment.schema import with_essence
-from decentral.experiment.site_files import SiteTable
+from decentral.experiment.named_run import NamedRun
 from decentral.launcher import exits, launched
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Comm, Ranks
@@ -133,7 +132,7 @@ def run_as_requested(
     with _driver(experiment, request, watch, ranks) as driver:
         e, ranks = driver.experiment, driver.ranks
         seconds = advice.allowed_seconds() if try_remedies else 0.0
-        folder = driver.folder = RunFolder(e, ranks, request.quick_seconds)
+        folder = driver.folder = RunFolder(driver.named, ranks, request.quick_seconds)
         status = "failed"
         try:
             outcome = driver.run()
@@ -147,8 +146,8 @@ def run_as_requested(
         finally:
             folder.release()
             driver.user_log.close(status, e.transport.timeout)
-        if isinstance(e.data, SiteTable) and is_per_rank(e.data):
-            outcome.own_x = own_model(outcome, e.data, ranks)
+        if driver.named.sites and is_per_rank(e.data):
+            outcome.own_x = own_model(outcome, driver.named.sites, ranks)
         if watch is None and outcome.advice and ranks.rank == 0:
             log.warning(outcome.advice)
     return outcome
@@ -185,7 +184,7 @@ def _driver(experiment: Experiment, request: Request, watch: Watch | None, ranks
         exits.stopped_by = driver.interrupts.signal
         others_have_saved = ranks.is_part and driver.interrupts.is_announced
         if exits.stopped_by and not others_have_saved:
-            finalization.patience = hashed.transport.timeout
+            finalization.patience = experiment.transport.timeout
 
 
 def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: float, is_alone: bool) -> None:
@@ -219,6 +218,8 @@ class Driver:
     """The state of a run between its attempts, on one rank.
 
     Attributes:
+        named: The run that was asked for, with all its agents.
+        remaining: The configuration of the agents of the current attempt.
         folder: The run folder, or None if the run stores nothing.
         restart: How often the step sizes have failed.
         history: The entries of run.json for the attempts that have ended.
@@ -230,13 +231,14 @@ class Driver:
         is_fit: Whether the run is that of an estimator.
     """
 
-    def __init__(self, experiment: Experiment, ranks: Ranks, watch: Watch, request: Request, overhead: Overhead):
-        self.experiment, self.ranks, self.watch, self.request = experiment, ranks, watch, request
+    def __init__(self, named: NamedRun, ranks: Ranks, watch: Watch, request: Request, overhead: Overhead):
+        self.named, self.ranks, self.watch, self.request = named, ranks, watch, request
+        self.remaining = named.experiment
         self.overhead = overhead
-        self.survives = experiment.transport.on_loss == "continue"
+        self.survives = named.experiment.transport.on_loss == "continue"
         self.folder: RunFolder | None = None
         self.interrupts = Interrupts()
-        self.user_log = UserLog(experiment)
+        self.user_log = UserLog(named)
         self.restart = 0
         self.history: list[AttemptEntry] = []
         self.reading = Reading()
@@ -249,6 +251,10 @@ class Driver:
         self._means: dict[
             int, Array | None
         ] = {}  # without a folder, the final mean model after each number of restarts
+
+    @property
+    def experiment(self) -> Experiment:
+        return self.named.experiment
 
     def run(self) -> Outcome | Result:
         """Make attempts until one ends the run. Return the folder's outcome, or without a folder the result. COLLECTIVE."""
@@ -342,18 +348,18 @@ class Driver:
             ranks.share(self.user_log.load)  # After a loss of ranks, another process may be rank 0.
         start = None
         if folder is None:
-            loaded = load_problem(e, ranks, None, self.reading)
+            loaded = load_problem(self.named, ranks, None, self.reading)
         elif left is None:
             if stored := folder.stored(self.request):
                 return stored
             loaded, start = self._choose_start(folder)
         else:
-            start = left.checkpoint(ranks, folder.experiment.folder)
+            start = left.checkpoint(ranks, folder.run.folder)
             folder.lock()
             loss = recovery.describe(start.lost[-1], len(left.ids))
             Ending(Reason.AGENTS_LOST, start.round, loss).note_in(self.history[-1])
             log.info(loss)
-            loaded = load_problem(left.experiment, ranks, start, self.reading)
+            loaded = load_problem(self.named, ranks, start, self.reading, remaining=left.experiment)
         with closed_on_error(loaded.setup):
             return self._begin(loaded, start)
 
@@ -374,8 +380,8 @@ class Driver:
                         loaded.setup.close()
                         loaded = None
                     if remaining is not e:
-                        remaining = sites.staying(remaining, ranks)
-                    loaded = load_problem(remaining, ranks, start, reading)
+                        remaining = sites.staying(remaining, self.named.sites, ranks)
+                    loaded = load_problem(self.named, ranks, start, reading, remaining=remaining)
                     loaded_for = reading, remaining.gone
                 if start is None or choice.takes(start, loaded):
                     break
@@ -387,11 +393,12 @@ class Driver:
             raise
 
         folder.make_room(start, self.request)
-        self.reading = dataclasses.replace(reading, coordinates=loaded.setup.coordinates)
+        l2 = loaded.setup.data.l2 if loaded.setup.data else None
+        self.reading = dataclasses.replace(reading, coordinates=loaded.setup.coordinates, l2=l2)
         if start is not None:
             self.restart, self.history = start.restart, start.attempts
         elif self.request.resume and not self.request.force:
-            self.restart, history = ranks.share(lambda: earlier_restarts(folder.experiment))
+            self.restart, history = ranks.share(lambda: earlier_restarts(folder.run))
             self.history = [AttemptEntry.of(entry) for entry in history]
         return loaded, start
 
@@ -400,12 +407,14 @@ class Driver:
         setup = self._setup(loaded, start)
         entry = AttemptEntry(restart=self.restart, reason=None, round=None, detail=None, parameters=setup.parameters)
         metrics = metrics_of(loaded.experiment, setup, self.ranks)
-        ledger = Ledger(self.experiment, setup, metrics, self.ranks, start, [*self.history, entry])
+        settings = loaded.settings(setup, start, self.is_fit, metrics.other_bytes())
+        self.remaining = loaded.experiment
+        ledger = Ledger(settings, setup, metrics, self.ranks, start, [*self.history, entry])
         if self.folder is not None:
             self.folder.open(ledger)
         self.ledger = ledger
         self.user_log.continue_from(start)
-        return Judge(loaded.experiment, setup, ledger, self._has_warned, self.is_fit)
+        return Judge(setup, ledger, self._has_warned, self.is_fit)
 
     def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""
@@ -428,7 +437,7 @@ class Driver:
         assert self.attempt is not None and ending.detail is not None
         if self.ranks.rank == 0:
             log.warning(Notice.of(Topic.RESTART, ending.detail))
-        if self.left is not None or self.attempt.experiment.gone != self.experiment.gone:
+        if self.left is not None or self.attempt.settings.gone != self.experiment.gone:
             self._searches = {}
         self.restart, self.history = self.restart + 1, self.attempt.ledger.attempts
         self.left, self.request = None, Request(force=True)
@@ -441,13 +450,14 @@ class Driver:
         self._searches = {}
         if attempt is not None:
             if ranks.all_begun:  # else some survivors were still in the set-up, and all repeat it
-                self.left, self.history = attempt.remains(), attempt.ledger.attempts
+                self.left, self.history = attempt.remains(self.remaining), attempt.ledger.attempts
             if ending is not None:
-                agents = [a for fault in attempt.experiment.faults if fault.round == ending.round for a in fault.agents]
+                agents = [a for fault in attempt.settings.faults if fault.round == ending.round for a in fault.agents]
         if self.left is not None:
             self.left = self.left.without(agents, *ranks.before)
             return
         if ranks.rank == 0:
             lost = several("rank", ranks.before[2], "was", "were")
             log.info(f"{lost} lost in set-up; {ranks.size} continue, and no agent is lost")
-        self.experiment = with_essence(replace(e, transport=replace(e.transport, placement="block")), e.essence)
+        in_blocks = replace(e, transport=replace(e.transport, placement="block"))
+        self.named = dataclasses.replace(self.named, experiment=in_blocks, agreed=self.named.canonical)

@@ -10,7 +10,7 @@ from decentral import logs
 from decentral.data.table_migration import READER
 from decentral.errors import ConfigError, Notice, Topic
 from decentral.estimators.training import mode_of
-from decentral.experiment.schema import Experiment
+from decentral.experiment.named_run import NamedRun
 from decentral.loop import Setup
 from decentral.metrics.running_statistics import stored_statistics
 from decentral.neighborhood.ranks import Ranks, version
@@ -60,19 +60,19 @@ class RunFolder(Sink):
     the calls of a `Sink`, `outcome` and `close`. `release` ends the run.
 
     Attributes:
-        experiment: The configuration whose `folder` is written. While a result of another version is being replaced,
-            that is the `replacement` of the run's.
+        run: The run whose `folder` is written. While a result of another version is being replaced,
+            that is the `replacement` of the one that was asked for.
     """
 
     _copies: Copies  # Both last for one attempt, since the next may have other ranks.
     _ledger: Ledger
 
-    def __init__(self, experiment: Experiment, ranks: Ranks, quick_seconds: float = 0.0):
+    def __init__(self, run: NamedRun, ranks: Ranks, quick_seconds: float = 0.0):
         """`quick_seconds` is that of a `Request`."""
         self._quick_seconds = quick_seconds
-        self._asked = self.experiment = experiment
+        self._asked = self.run = run
         self._ranks = ranks
-        self._at_home = self._recorder = Recorder(experiment.folder)
+        self._at_home = self._recorder = Recorder(run.folder)
         self._outdated = Outdated()
         self._events: Events | None = None
         self._kept_row: Row = {}  # the last row of an earlier attempt, if that has become the result
@@ -87,7 +87,7 @@ class RunFolder(Sink):
                 self.lock()
                 self._complete_replacement()
                 self.close()
-        found = stored_result(self.experiment, self._ranks, self._recorder.lock, request)
+        found = stored_result(self.run, self._ranks, self._recorder.lock, request)
         if isinstance(found, Outcome):
             return found
         self._outdated = found
@@ -99,16 +99,16 @@ class RunFolder(Sink):
     def choice(self, request: Request) -> Choice:
         """Return the checkpoints that the run may continue from. COLLECTIVE."""
         if not request.force:
-            follow_newest(self.experiment, self._copies.disks, request, self._recorder)
-        return Choice(self.experiment, self._copies.disks, request, has_result=bool(self._outdated.why))
+            follow_newest(self.run, self._copies.disks, request, self._recorder)
+        return Choice(self.run, self._copies.disks, request, has_result=bool(self._outdated.why))
 
     def make_room(self, start: Checkpoint | None, request: Request) -> None:
         """Keep the results that a run from `start` does not continue out of its way. COLLECTIVE."""
-        if start is not None and start.folder == self.experiment.folder:
+        if start is not None and start.folder == self.run.folder:
             return
         if self._outdated.why:
             self._give_up_result()
-        if self._copies.folder != self.experiment.folder:
+        if self._copies.folder != self.run.folder:
             self._copies.release()
             self._lock_copies()
         if not request.force:
@@ -120,7 +120,7 @@ class RunFolder(Sink):
         self._lock_copies()
 
     def _lock_copies(self) -> None:
-        self._copies = Copies(self.experiment, Disks.find(self._ranks, self.experiment.folder))
+        self._copies = Copies(Disks.find(self._ranks, self.run.folder))
         self._copies.lock()
 
     def _give_up_result(self) -> None:
@@ -131,12 +131,12 @@ class RunFolder(Sink):
             self._ranks.share(lambda: take(self._recorder.lock))
             log.warning(f"{why}, so it runs again. It moves to {OUTDATED}/ when the new result is complete")
         else:
-            self._ranks.share(lambda: move_outdated(self.experiment, self._recorder.lock, why))
+            self._ranks.share(lambda: move_outdated(self.run.folder, self._recorder.lock, why))
         self._outdated = Outdated()
 
     @property
     def _is_replacing(self) -> bool:
-        return self.experiment is not self._asked
+        return self.run is not self._asked
 
     def _status_of_replacement(self) -> str:
         folder = folder_to_resume(self._asked.folder)
@@ -146,15 +146,15 @@ class RunFolder(Sink):
         return read_run_record(folder).status  # Another process may have completed it meanwhile.
 
     def _begin_replacement(self) -> None:
-        self.experiment = replacement(self._asked)
-        self._recorder = Recorder(self.experiment.folder)
+        self.run = replacement(self._asked)
+        self._recorder = Recorder(self.run.folder)
 
     def _complete_replacement(self) -> None:
         """The copies come first, because a replacement that rank 0 has completed is never looked for again."""
-        self._copies.change_each(lambda: complete_replacement(self._asked))
-        self._ranks.share(lambda: complete_replacement(self._asked))
+        self._copies.change_each(lambda: complete_replacement(self._asked.folder))
+        self._ranks.share(lambda: complete_replacement(self._asked.folder))
         self.release()
-        self.experiment = self._asked
+        self.run = self._asked
         self._recorder = self._at_home
         with suppress(ConfigError):  # The result stands, even if another run has been faster.
             self._ranks.share(lambda: take(self._recorder.lock))
@@ -172,7 +172,7 @@ class RunFolder(Sink):
             copies.disks.connect(ledger.start, ledger.overhead)
 
     def _open_first_disk(self, verify: Verify) -> dict[str, Any]:
-        e, ledger = self.experiment, self._ledger
+        run, ledger = self.run, self._ledger
         start, past = ledger.start, ledger.past
         record = ledger.record = first_record(ledger, self._copies.disks.hosts)
         if notice := record.change_notice:
@@ -187,18 +187,18 @@ class RunFolder(Sink):
         best_attempt = kept_attempts.best_of(ledger.attempts[:-1])
         try:
             if best_attempt:
-                kept_attempts.keep(e.folder, best_attempt.restart, (start or e).folder)
-            unused = set_aside(e, start, verify)
+                kept_attempts.keep(run.folder, best_attempt.restart, (start or run).folder)
+            unused = set_aside(run, start, verify)
             self._recorder.begin(
-                ledger.experiment.toml(), record, ledger.trace.names, start, past.rows, past.best_model
+                ledger.settings.run.experiment.toml(), record, ledger.trace.names, start, past.rows, past.best_model
             )
-            kept_attempts.remove_others(e.folder, best_attempt)
-            if layout := e.kind.layout(ledger.setup.problem):
-                layout.save(e.folder, scaling_of(ledger.setup))
-            if e.record.tensorboard:
-                self._events = Events(e.folder, past.rows)
+            kept_attempts.remove_others(run.folder, best_attempt)
+            if layout := ledger.settings.kind.layout(ledger.setup.problem):
+                layout.save(run.folder, scaling_of(ledger.setup))
+            if ledger.settings.record.tensorboard:
+                self._events = Events(run.folder, past.rows)
         except OSError as error:
-            raise unwritable(e.folder, error) from None
+            raise unwritable(run.folder, error) from None
         past.rows, past.best_model = [], {}  # They would only take memory now.
         return {"unused": unused}
 
@@ -243,11 +243,11 @@ class RunFolder(Sink):
         return stored.value if stored else None
 
     def wants_last_state(self, ending: Ending, seconds: float) -> bool:
-        misses_target = bool(self.experiment.target) and ending.reason is not Reason.TARGET_REACHED
+        misses_target = bool(self._ledger.settings.target) and ending.reason is not Reason.TARGET_REACHED
         return misses_target or not self._quick_seconds or seconds >= self._quick_seconds
 
     def checkpoint(self, k: int, state: Any, keep: int, facts: dict[str, Any]) -> None:
-        e, ledger, ranks = self.experiment, self._ledger, self._ranks
+        run, ledger, ranks = self.run, self._ledger, self._ranks
         setup, hood = ledger.setup, ledger.setup.hood
         if hood.device is not None:
             hood.fetch()  # It raises the deferred errors of the kernels before a file is begun.
@@ -258,12 +258,12 @@ class RunFolder(Sink):
         token, failures = "", []
         if tables:
             token = ranks.share(site_tables.new_token)
-            failures = ranks.gather(lambda: {ranks.rank: site_tables.save(e.folder, setup, k, token, tables)})
+            failures = ranks.gather(lambda: {ranks.rank: site_tables.save(run.folder, setup, k, token, tables)})
         kinds = {name: kind for name, kind, _ in rows(state)}
         arrays = _arrays(state, setup, dict.fromkeys(tables, np.array(token)), in_parts or ranks.size == 1)
         part = failure = ""
         if in_parts and (ranks.rank or not disks.is_shared):
-            part, failure = save_part(e.folder, k, arrays)
+            part, failure = save_part(run.folder, k, arrays)
         reports = ranks.all_gather((part, failure)) if in_parts else []
         parts = [name for name, _ in reports if name]
         files, hosts = hood.placement, []
@@ -280,8 +280,8 @@ class RunFolder(Sink):
             checkpoint = Checkpoint(
                 round=k, kinds=kinds, arrays=arrays, parts=parts, hosts=hosts, evaluations=evaluations,
                 sizes=sizes, degrees=hood.graph.degree, ranks=files, vectors=hood.vectors,
-                parameters=setup.parameters, expected=setup.expected, origin=origin(e), version=version(),
-                plan=setup.plan, is_rough=setup.is_rough, search=setup.choice.stored_search(e.target),
+                parameters=setup.parameters, expected=setup.expected, origin=origin(run), version=version(),
+                plan=setup.plan, is_rough=setup.is_rough, search=setup.choice.stored_search(ledger.settings.target),
                 data=data_name(setup), begun_by=ledger.record.begun_by, first=setup.first,
                 lost=ledger.start.lost if ledger.start else [], attempts=ledger.attempts[:-1],
                 first_reader=setup.data is not None and setup.data.first_reader,
@@ -300,7 +300,7 @@ class RunFolder(Sink):
         if ranks.share(write):
             if part:
                 with suppress(OSError):  # rank 0 cannot remove it from another host's disk
-                    (e.folder / "checkpoint" / part).unlink()
+                    (run.folder / "checkpoint" / part).unlink()
         elif trouble := self._copies.add_checkpoint(ledger.record, f"round-{k}.npz"):
             log.warning(f"{trouble}. The run continues, and retries later")
         else:
@@ -314,7 +314,7 @@ class RunFolder(Sink):
         kept = self._ranks.all_gather([name for name in kept if name not in parts])[0]
         self._copies.prune([*kept, *parts])
         if token:
-            site_tables.prune(self.experiment.folder, self._ledger.setup, k, token, kept)
+            site_tables.prune(self.run.folder, self._ledger.setup, k, token, kept)
 
     def end(self, result: Result) -> None:
         """Write final.npz, choose the attempt that gives the result, and write the last run.json on every disk."""
@@ -346,7 +346,7 @@ class RunFolder(Sink):
 
     def _return_to(self, best: AttemptEntry, totals: RunRecord) -> str:
         """Make an earlier attempt the result, if this disk has it. Return why that failed, or "". COLLECTIVE."""
-        folder, record = self.experiment.folder, self._ledger.record
+        folder, record = self.run.folder, self._ledger.record
         count = self._ledger.attempts[-1].restart + 1
 
         def restore() -> dict[str, Any]:
@@ -374,12 +374,12 @@ class RunFolder(Sink):
         """Return the mean model of rank 0's final.npz, if the other disks need it. COLLECTIVE."""
         if not self.needs_mean:
             return None
-        mean: Array = self._ranks.share(lambda: read_with_mean(self.experiment.folder / "final.npz")["x"])
+        mean: Array = self._ranks.share(lambda: read_with_mean(self.run.folder / "final.npz")["x"])
         return mean.astype(self._ledger.setup.hood.dtype)
 
     def _beside_mean(self) -> dict[str, Array]:
         """Return the other arrays of a final.npz that has only the mean model, computed as an export on rank 0 does."""
-        folder, ledger = self.experiment.folder, self._ledger
+        folder, ledger = self.run.folder, self._ledger
         arrays = read_arrays(folder / "final.npz", without=("x",))
         if ledger.statistics is not None and ledger.record.final != "mean":
             statistics = stored_statistics(folder, latest_models(folder, ledger.record), mode_of(ledger.setup.problem))
@@ -396,7 +396,7 @@ class RunFolder(Sink):
             self._count_later_attempts()
         if self._is_replacing and result.status in DONE:
             self._complete_replacement()
-        folder = self.experiment.folder
+        folder = self.run.folder
         x: Any = None
         record = {}
         if self._ranks.rank == 0:
@@ -435,7 +435,7 @@ class RunFolder(Sink):
     def note_failure(self, ending: Ending) -> None:
         """Record in run.json why the open attempt has failed. Any rank may do this alone."""
         self._close_files()
-        if record := read_run_record(self.experiment.folder):
+        if record := read_run_record(self.run.folder):
             for attempt in record.attempts[-1:]:
                 ending.note_in(attempt)
             record.status = ending.reason.status

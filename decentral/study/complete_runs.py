@@ -96,7 +96,7 @@ class CompleteRuns(Tuning):
         if not trial["set"]:
             return super().configured(trial)
         unused = {}
-        if self.base.algorithm.get("relaxation") == "auto":  # If the method uses it, the trial has a value.
+        if "relaxation" in self.base.method_keys.on_auto:  # If the method uses it, the trial has a value.
             unused["algorithm.relaxation"] = 0.5
         return super().configured({"set": unused | trial["set"]})
 

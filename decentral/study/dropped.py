@@ -49,7 +49,7 @@ def dropped_keys(
     if not lost:
         return
     actual = flat(experiment.table())
-    method = algorithms.load(experiment.algorithm["name"])
+    method = algorithms.load(experiment.method_keys.name)
     own_keys = {"estimator", *(field.name for field in fields(method) if field.init)}
     label = experiment.label or method.label
     for key, value in lost.items():

@@ -37,6 +37,7 @@ from decentral.errors import ConfigError, DecentralError, import_failure, neares
 from decentral.experiment import Experiment, default_length, meanings, parse, shell
 from decentral.experiment.factors import FACTORS
 from decentral.experiment.graphs import topologies
+from decentral.experiment.named_run import NamedRun
 from decentral.experiment.parsing import SHORT, Override, override, read, written_table
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.python_values import plain
@@ -200,7 +201,7 @@ def _planned(tables: dict[str, Any], overrides: Sequence[Override], path: Path) 
             dropped.setdefault(key, []).append(run.experiment.folder.name)
     for run in runs.values():  # report a misspelled name before any run starts
         topologies.refuse_unknown(run.experiment.graph.topology)
-        if name := run.experiment.data.get("name"):
+        if name := run.experiment.data_keys.name:
             data.refuse_unknown(name)
     _check_labels([run.experiment for run in runs.values()])
     _check_methods(study, [run.experiment for run in runs.values()])
@@ -220,13 +221,13 @@ def _run_of(
     changes = [*shared, *varied.items()]
     own = {}
     if study.methods:
-        method = short_name(_draft(base, changes).algorithm["name"])
+        method = short_name(_draft(base, changes).method_keys.name)
         own = _own_keys(study.methods.get(method, {}))
     experiment = as_tuned(parse(base, [*changes, *own.items()], first.name), tuned_keys)
     varied |= own
     if study.samples_per_round:
         experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
-    name = varied.pop("name", short_name(experiment.algorithm["name"]))
+    name = varied.pop("name", short_name(experiment.method_keys.name))
     return Planned(varied, replace(experiment, name=name, out=str(first.folder.parent / first.name)))
 
 
@@ -307,7 +308,7 @@ def _own_keys(table: Mapping[str, Any]) -> dict[str, Any]:
 
 def _check_methods(study: StudyTable, experiments: Sequence[Experiment]) -> None:
     """Refuse a name in study.methods that no run has."""
-    names = {short_name(e.algorithm["name"]) for e in experiments}
+    names = {short_name(e.method_keys.name) for e in experiments}
     for name in study.methods:
         if name not in names:
             raise ConfigError(unknown("method in study.methods", name, sorted(names)))
@@ -317,9 +318,9 @@ def _check_labels(experiments: Sequence[Experiment]) -> None:
     """Refuse a label that several methods share, as when it is set outside the table [study]."""
     owners: dict[str, str] = {}
     for e in experiments:
-        if e.label is not None and owners.setdefault(e.label, e.algorithm["name"]) != e.algorithm["name"]:
+        if e.label is not None and owners.setdefault(e.label, e.method_keys.name) != e.method_keys.name:
             raise ConfigError(
-                f'algorithm.label = "{e.label}" would name both {owners[e.label]} and {e.algorithm["name"]}: '
+                f'algorithm.label = "{e.label}" would name both {owners[e.label]} and {e.method_keys.name}: '
                 "give each method its own, in study.cases or as a list in study.vary"
             )
 
@@ -341,7 +342,7 @@ def _labeled_key(vary: Mapping[str, list[Any]], label: str) -> str:
 def _products(vary: Mapping[str, list[Any]], base: Experiment) -> Iterator[dict[str, Any]]:
     """Yield every combination of the values. Labels are not combined: each goes with the value at its index in another list."""
     labels = [label for label in LABELS if label in vary]
-    if "label" in base.algorithm and base.label is None:  # a user-defined method has a field named label
+    if base.method_keys.label is not None and base.label is None:  # a user-defined method has a field named label
         labels = [label for label in labels if label != "algorithm.label"]
     labeled = {label: _labeled_key(vary, label) for label in labels}
     factors = [key for key in vary if key not in labeled]
@@ -382,7 +383,7 @@ def _combinations(study: StudyTable, base: Experiment) -> list[tuple[dict[str, A
             combinations.append((varied, taken))
     for key in set(vary).union(*cases) - used:
         known = {"name", "estimator", "label", FACTORS}
-        known |= {f.name for f in fields(algorithms.load(str(base.algorithm["name"])))}
+        known |= {f.name for f in fields(algorithms.load(base.method_keys.name))}
         name = key.removeprefix(f"algorithm.{FACTORS}.").removeprefix("algorithm.").partition(".")[0]
         raise ConfigError(f"{key}: no method of this study has such a key{nearest_key(name, known)}")
     return combinations
@@ -393,10 +394,10 @@ def _applies(key: str, varied: Mapping[str, Any], base: Experiment) -> bool:
     parts = key.split(".")
     if parts[0] != "algorithm" or len(parts) < 2 or parts[1] in ("name", "estimator", "label"):
         return True
-    method = algorithms.load(str(varied.get("algorithm.name", base.algorithm["name"])))
+    method = algorithms.load(str(varied.get("algorithm.name", base.method_keys.name)))
     if parts[1] not in {f.name for f in fields(method) if f.init}:
         return parts[1] == FACTORS and (len(parts) == 2 or parts[2] in {f.name for f in fields(method)})
-    given = varied.get("algorithm.compressor", base.algorithm.get("compressor", {}))
+    given = varied.get("algorithm.compressor", base.method_keys.compressor)
     name = varied.get("algorithm.compressor.name", given.get("name") if isinstance(given, dict) else given)
     if parts[1] != "compressor" or len(parts) < 3 or parts[2] == "name" or not isinstance(name, str) or ":" in name:
         return True
@@ -433,7 +434,7 @@ def begin(study: Study) -> int:
     check_study(study.folder)
     for run in study.runs:
         read_run_record(run.experiment.folder)  # refuses a newer format before any worker meets it
-        relabel(run.experiment)
+        relabel(NamedRun(run.experiment))
     names = [folder.name for folder in study.folders]
     dropped = dict(study.dropped)
     with _turn(study):

@@ -17,9 +17,7 @@ def check_functions(runs: Sequence[Experiment]) -> None:
     examples: dict[str, Experiment] = {}
     for e in runs:
         if inputs.references(e).keys() & inputs.RESULTS.keys():
-            examples.setdefault(
-                json.dumps([e.data.get("name"), e.data.get("params"), e.graph.topology, e.graph.params]), e
-            )
+            examples.setdefault(json.dumps([e.data_keys.name, e.data_keys.params, e.graph.topology, e.graph.params]), e)
     for e in examples.values():
         first = second = {}
         with suppress(Exception, SystemExit):  # If the function fails, the runs record that.
@@ -43,7 +41,7 @@ def _compare(e: Experiment, first: Mapping[str, str], second: Mapping[str, str])
     for key, what in inputs.RESULTS.items():
         if first.get(what) != second.get(what):
             raise ConfigError(
-                f'{key} = "{objects.shown(e.settings[key])}": {what} changed between two calls with seed {e.seed}, so the '
+                f'{key} = "{objects.shown(e.by_key[key])}": {what} changed between two calls with seed {e.seed}, so the '
                 "runs would solve different problems. Give the function a parameter seed, and draw only from that, "
                 "as with numpy.random.default_rng(seed)"
             )

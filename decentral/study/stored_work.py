@@ -30,7 +30,7 @@ def set_aside_trials(e: Experiment, folder: Path, is_helper: bool) -> None:
     def doubt() -> str:
         for path in sorted(folder.glob("*/run.json")):
             record = read_run_record(path.parent)
-            is_other_method = read_settings(path.parent).get("algorithm.name") != e.algorithm["name"]
+            is_other_method = read_settings(path.parent).get("algorithm.name") != e.method_keys.name
             if (is_helper or is_other_method) and not record.other_version:
                 continue
             if why := doubt_about(e, record):

@@ -27,6 +27,7 @@ from decentral.autotune import compass
 from decentral.autotune.safer import safer
 from decentral.errors import ConfigError, DecentralError, FormatError, need
 from decentral.experiment import Experiment, parse
+from decentral.experiment.named_run import NamedRun
 from decentral.experiment.parsing import value_of
 from decentral.experiment.published import ceilings, is_bound
 from decentral.experiment.samples import local_steps_key, with_samples
@@ -230,7 +231,7 @@ class Tuning:
         finally:
             lock.release()
         algorithm = dict(self.study.user_attrs["start"]["algorithm"])
-        if "label" not in self.base.algorithm:  # the journal has the label with which it began
+        if self.base.method_keys.label is None:  # the journal has the label with which it began
             algorithm.pop("label", None)
         elif self.base.label is not None:
             algorithm["label"] = self.base.label
@@ -264,7 +265,7 @@ class Tuning:
         floats = [f"algorithm.{k}" for k, v in numbers.items() if isinstance(v, float)]
         chosen = {k: v for k, v in numbers.items() if k in ("compressor", *prepared.method.auto_choices)}
         return {
-            **inputs.described(self.base, prepared),
+            **inputs.described(NamedRun(self.base), prepared),
             "steps": steps,
             "factor": moves.FAR if prepared.expected is None else moves.NEAR,
             "own": {path: configured[path] for path in space if path in configured},
@@ -282,7 +283,7 @@ class Tuning:
 
     def _searched_values(self, prepared: Setup) -> dict[str, Any]:
         """Return the initial value of each key that the search moves."""
-        names = ["step_size", *(name for name in SEARCHED[1:] if self.base.algorithm.get(name) == "auto")]
+        names = ["step_size", *(name for name in SEARCHED[1:] if name in self.base.method_keys.on_auto)]
         if self.base.published and not prepared.method.relaxed:
             names = [name for name in names if name != "relaxation"]
         steps = {f"algorithm.{name}": prepared.parameters.get(name) for name in names}
@@ -422,7 +423,7 @@ class Tuning:
     @property
     def left(self) -> list[str]:
         """The keys of a user-defined method's floating-point fields that are not tuned."""
-        return self.study.user_attrs["start"].get("left", []) if ":" in self.base.algorithm["name"] else []
+        return self.study.user_attrs["start"].get("left", []) if ":" in self.base.method_keys.name else []
 
     @property
     def untried(self) -> str:
@@ -442,7 +443,7 @@ class Tuning:
         """The value of each tuned key in the best trial."""
         found = self.best["steps"] | self.study.user_attrs["start"]["own"] | self.best["set"]
         if self.samples:
-            found["algorithm.estimator.batch"] = self.tuned.algorithm["estimator"]["batch"]
+            found["algorithm.estimator.batch"] = self.tuned.method()[1].batch
         return found  # type: ignore[no-any-return]
 
     @property

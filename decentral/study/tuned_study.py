@@ -76,7 +76,7 @@ def tune_study(study: Study, search: Search, workers: int, join: bool, printer: 
     planned = [run.experiment for run in sorted(study.runs, key=lambda run: run.position)]
     seed = planned[0].seed
     place = {"name": study.folder.name, "out": str(study.folder.parent)}
-    cases = [(replace(e, sweep=[], **place), e.algorithm["name"]) for e in planned if e.seed == seed]
+    cases = [(replace(e, sweep=[], **place), e.method_keys.name) for e in planned if e.seed == seed]
     samples = search.samples_per_round or study.samples_per_round
     tunings, workers = prepare(cases, replace(search, samples_per_round=samples), workers, join)
     refused = {}
@@ -115,16 +115,16 @@ def _compared_values(study: Study, tuning: Tuning) -> dict[str, Any]:
     keys = [STEP_SIZE]
     if e.has_auto_rounds:
         keys.append(BATCH)
-        if e.algorithm.get("local_steps") != 1:  # A single step is never tuned.
+        if e.method_keys.local_steps != 1:  # A single step is never tuned.
             keys.append(local_steps_key(e))
-    free = [*tuning.varied, *study.tuning.tuned_keys.get(e.algorithm["name"], [])]
-    fixed = [key for key in keys if key not in free and e.settings.get(key, "auto") != "auto"]
-    return {key: e.settings[key] for key in fixed if _is_varied(study, e, key)}
+    free = [*tuning.varied, *study.tuning.tuned_keys.get(e.method_keys.name, [])]
+    fixed = [key for key in keys if key not in free and e.by_key.get(key, "auto") != "auto"]
+    return {key: e.by_key[key] for key in fixed if _is_varied(study, e, key)}
 
 
 def _is_varied(study: Study, e: Experiment, key: str) -> bool:
     """Whether another run has another value. Across methods, a step size or a default is not a comparison."""
     others = [run.experiment for run in study.runs]
     if key == STEP_SIZE or origin_of(e, key.removeprefix("algorithm.")).source is not Source.GIVEN:
-        others = [other for other in others if other.algorithm["name"] == e.algorithm["name"]]
-    return any(other.settings.get(key) != e.settings[key] for other in others)
+        others = [other for other in others if other.method_keys.name == e.method_keys.name]
+    return any(other.by_key.get(key) != e.by_key[key] for other in others)

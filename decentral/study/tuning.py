@@ -116,7 +116,7 @@ def tune(
         >>> decentral.run(extra.tuned).status
         'target'
     """
-    names = dict.fromkeys(plain(list(methods), "algorithm") or [experiment.algorithm["name"]])
+    names = dict.fromkeys(plain(list(methods), "algorithm") or [experiment.method_keys.name])
     cases = [(experiment, name) for name in names]
     search = Search(trials, goal, vary, samples_per_round, (network, t_g), resume)
     tunings, workers = prepare(cases, search, workers, join)
@@ -158,7 +158,7 @@ def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, j
     _set_search_space(tunings, search.vary, samples)
     if not search.resume:
         with logs.listening(logs.current_listener() or logs.to_warnings):
-            for tuning in {(tuning.folder, tuning.base.algorithm["name"]): tuning for tuning in tunings}.values():
+            for tuning in {(tuning.folder, tuning.base.method_keys.name): tuning for tuning in tunings}.values():
                 stored_work.set_aside_trials(tuning.base, tuning.folder, is_helper=join)
     return tunings, workers
 
@@ -371,7 +371,7 @@ def study_table(tunings: Sequence[Tuning]) -> dict[str, Any]:
     """Return the keys of [study] that name the study of the winners, and tell reports how they were tuned."""
     keys: dict[str, list[str]] = {}
     for tuning in tunings:
-        method = tuning.base.algorithm["name"]
+        method = tuning.base.method_keys.name
         keys[method] = list(dict.fromkeys([*keys.get(method, []), *tuning.values]))
     name = f"{tunings[0].given.name}{TUNED}-{_suffix(tunings)}"
     first = tunings[0]

@@ -27,6 +27,7 @@ from threadpoolctl import threadpool_limits
 from decentral import host, logs, runner
 from decentral.errors import ConfigError, DecentralError, counted, import_failure
 from decentral.experiment import Experiment
+from decentral.experiment.named_run import NamedRun
 from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
@@ -71,7 +72,7 @@ def work_off(
     Returns:
         The signal that stopped the work, or 0, and the final counts by status.
     """
-    refuse_inherited_cuda([e for e in runs if not done(e)], "Start the study in a new process")
+    refuse_inherited_cuda([e for e in runs if not done(NamedRun(e))], "Start the study in a new process")
     with logs.listening(mute=part[0] > 0):
         _set_aside_outdated(runs, resume)
     begun = now()
@@ -108,7 +109,7 @@ def work_off(
             for w, process in processes.items():
                 if process.exitcode is not None and current_run[w] != LEFT and not stopped:
                     if not over(runs[current_run[w]], begun):
-                        record_failure(runs[current_run[w]], _death(process.exitcode))
+                        record_failure(NamedRun(runs[current_run[w]]), _death(process.exitcode))
                     if over(runs[current_run[w]], begun):  # else a new worker would die of the same run
                         start(w)
             alive = [process.sentinel for process in processes.values() if process.is_alive()]
@@ -163,10 +164,10 @@ def _has_inherited_cuda(run: Experiment) -> bool:
 
 def _set_aside_outdated(runs: Sequence[Experiment], resume: bool) -> None:
     """Set aside the stored runs that must be repeated."""
-    stored = [e for e in runs if done(e) or _may_not_continue(e)]
+    stored = [e for e in runs if done(NamedRun(e)) or _may_not_continue(e)]
     if not stored:
         return
-    reasons = Counter(filter(None, in_child(partial(set_aside_if_outdated, resume=resume), stored)))
+    reasons = Counter(filter(None, in_child(partial(_set_aside, resume=resume), stored)))
     for why, count in reasons.items():
         place = Path(runs[0].out) / OUTDATED
         log.warning(f"{why}, so the study repeats {counted(count, 'run')}. Earlier results move to {place}")
@@ -183,6 +184,10 @@ def in_child[T](function: Callable[[Experiment], T], runs: Sequence[Experiment])
             return list(results)
         finally:
             child.shutdown(cancel_futures=True)
+
+
+def _set_aside(e: Experiment, resume: bool) -> str:
+    return set_aside_if_outdated(NamedRun(e), resume)
 
 
 def _may_not_continue(e: Experiment) -> bool:
@@ -204,14 +209,14 @@ def over(e: Experiment, begun: str) -> str:
     A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
     has damaged files.
     """
-    folder = folder_in_use(e)
+    folder = folder_in_use(e.folder)
     if not os.path.exists(folder):  # The parent keeps asking about all runs that have not begun.
         return ""
     record = read_run_record(folder)
     ended_since = (record.end or "") >= begun
     if record.status == "failed" and ended_since:
         return "refused" if record.refused else "failed"
-    if record.status not in DONE or folder != e.folder or not (ended_since or done(e)):
+    if record.status not in DONE or folder != e.folder or not (ended_since or done(NamedRun(e))):
         return ""
     if record.stopped_early:
         return "stopped early"
@@ -223,9 +228,9 @@ def record_error(e: Experiment, error: BaseException, begun: str) -> None:
     if over(e, begun) or busy(e.folder):
         return
     if isinstance(error, DecentralError):
-        record_failure(e, str(error), refused=not (folder_in_use(e) / "trace.csv").exists())
+        record_failure(NamedRun(e), str(error), refused=not (folder_in_use(e.folder) / "trace.csv").exists())
     else:
-        record_failure(e, import_failure(error, ""))
+        record_failure(NamedRun(e), import_failure(error, ""))
 
 
 def continued(e: Experiment, try_remedies: bool = True, quick_seconds: float = 0.0) -> runner.Outcome:
@@ -329,7 +334,7 @@ def _work(order: Sequence[int], runs: Sequence[Experiment], current_run: Any, w:
 
 def _execute(e: Experiment, begun: str) -> None:
     try:
-        if e.contents and replace(e).digest != e.digest:
+        if NamedRun(e).contents and replace(e).digest != e.digest:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
         outcome = continued(e, quick_seconds=QUICK)
     except (Exception, SystemExit) as error:

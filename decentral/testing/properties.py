@@ -13,6 +13,7 @@ from decentral.compressors import Quantize
 from decentral.errors import ConfigError, unknown
 from decentral.estimators import Full, Memory, Oracle
 from decentral.experiment.from_python import configure
+from decentral.experiment.named_run import NamedRun
 from decentral.loop import Setup, rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import build
@@ -161,7 +162,9 @@ def _network_run(method: Any) -> Setup:
     setup = build(experiment, ranks)
     assert setup.facts is not None
     # An experiment can name a method, but cannot hold an instance.
-    searches = Searches(experiment, replace(setup, method=method, facts=None), setup.facts, ranks, cache={})
+    searches = Searches(
+        experiment, NamedRun(experiment), replace(setup, method=method, facts=None), setup.facts, ranks, cache={}
+    )
     return resolve(searches, checkpoint=None, formulas=False, restart=0)
 
 

@@ -5,8 +5,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from decentral.errors import ConfigError
-from decentral.experiment.network_tables import BYTES_PER_SECOND, SECONDS
-from decentral.experiment.schema import Experiment
+from decentral.experiment.network_tables import BYTES_PER_SECOND, SECONDS, TimeTable
 from decentral.graph import Graph, attributes
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
@@ -21,29 +20,28 @@ class Rates:
     speed: Array
 
     @classmethod
-    def read(cls, e: Experiment, graph: Graph, ranks: Ranks) -> Rates:
+    def read(cls, time: TimeTable, gone: list[int], graph: Graph, ranks: Ranks) -> Rates:
         """Evaluate [time] on the graph of rank 0, which alone has the attributes. COLLECTIVE."""
-        time = e.time
         bandwidth = ranks.share(lambda: _of_arcs(graph, time.bandwidth or np.inf, "time.bandwidth"))
         latency = ranks.share(lambda: _of_arcs(graph, time.latency or 0.0, "time.latency"))
         bandwidth = bandwidth * BYTES_PER_SECOND[time.bandwidth_unit]
         latency = latency * SECONDS[time.latency_unit]
         agent_bandwidth = (time.agent_bandwidth or np.inf) * BYTES_PER_SECOND[time.bandwidth_unit]
         links = Map(graph, bandwidth, latency, np.arange(graph.n_agents), agent_bandwidth)
-        return cls(links, ranks.share(lambda: _speeds(e, graph)))
+        return cls(links, ranks.share(lambda: _speeds(time, gone, graph)))
 
 
 def _of_arcs(graph: Graph, given: float | str, key: str) -> Array:
     return attributes.of_arcs(graph, given, key) if isinstance(given, str) else np.full(graph.n_arcs, given)
 
 
-def _speeds(e: Experiment, graph: Graph) -> Array:
-    given = e.time.speed
+def _speeds(time: TimeTable, gone: list[int], graph: Graph) -> Array:
+    given = time.speed
     if given is None:
         return np.ones(graph.n_agents)
     if isinstance(given, str):
         return attributes.of_agents(graph, given, "time.speed")
-    agents = graph.n_agents + len(e.gone)
+    agents = graph.n_agents + len(gone)
     if len(given) != agents:
         raise ConfigError(f"time.speed has {len(given)} numbers, and the graph has {agents} agents: give one for each")
     return np.array(given)[graph.ids]

@@ -12,6 +12,7 @@ import decentral
 from decentral import runner
 from decentral.cli.preview import preview
 from decentral.errors import RunWarning
+from decentral.experiment.named_run import NamedRun
 from decentral.linear_model import Ridge
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import complete, load_problem
@@ -56,7 +57,7 @@ def test_show_and_the_record_give_every_value_its_source():
 
 
 def attempt(experiment, restart):
-    return complete(load_problem(experiment, Ranks(), None, Reading()), None, restart=restart)
+    return complete(load_problem(NamedRun(experiment), Ranks(), None, Reading()), None, restart=restart)
 
 
 @pytest.mark.core

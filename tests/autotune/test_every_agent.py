@@ -8,6 +8,7 @@ from decentral.autotune import search
 from decentral.runner import Reason
 from decentral.runner.judging.course import Course
 from decentral.runner.judging.health import Cycle
+from tests.support.settling import settled
 
 RING = {"graph": "ring:24", "problem": {"name": "quadratic", "d": 6, "mu": 0.2, "L": 1.0}, "rounds": 3000}
 
@@ -37,7 +38,7 @@ def test_agents_that_stay_apart_end_the_attempt(recorded):
         worst_every = 1
 
     e = parsed({"grad_norm_sq_worst": 1e-9}, record={"metrics": ["consensus", *recorded]})
-    course = Course(e, decentral.setup(e), Metrics(), None)
+    course = Course(*settled(e), Metrics(), None)
     rows = ({"round": k, "grad_norm_sq": 0.5**k, "grad_norm_sq_worst": 1e-3 + 0.5**k} for k in range(3000))
     endings = (Cycle(course).check(0, row) for row in rows if course.note(row))
     ending = next(filter(None, endings))

@@ -11,6 +11,7 @@ from decentral.autotune.candidate import Candidate
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.resolve import resolve
 from decentral.autotune.searches import Searches
+from decentral.experiment.named_run import NamedRun
 from decentral.neighborhood.ranks import Ranks
 from tests.all_cases import long
 
@@ -62,7 +63,12 @@ def test_trials_begin_at_the_start_of_the_run(monkeypatch):
     unequal = given.start + np.arange(3, dtype="float32")[:, None]
     experiment = deep_network()
     unresolved = replace(given, method=experiment.method()[0], start=unequal, facts=None)
-    resolve(Searches(experiment, unresolved, given.facts, Ranks(), {}), None, formulas=False, restart=0)
+    resolve(
+        Searches(experiment, NamedRun(experiment), unresolved, given.facts, Ranks(), {}),
+        None,
+        formulas=False,
+        restart=0,
+    )
     assert starts
     assert all(np.array_equal(start, unequal) for start in starts)
 

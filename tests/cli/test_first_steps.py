@@ -56,9 +56,9 @@ def test_each_alternative_works(alternative: str) -> None:
 def test_the_first_pages_show_the_job_of_init_and_the_demo(page):
     text = (Path(__file__).parents[2] / page).read_text(encoding="utf-8")
     Path("job.toml").write_text(text.split("```toml\n")[1].split("```")[0])
-    shown = decentral.load("job.toml").essence
-    assert shown == decentral.load(starter.TEMPLATE, ["max_rounds="]).essence
-    assert shown == decentral.load(demo.CONFIG, ["max_rounds=", "data.fallback="]).essence
+    shown = decentral.load("job.toml").canonical
+    assert shown == decentral.load(starter.TEMPLATE, ["max_rounds="]).canonical
+    assert shown == decentral.load(demo.CONFIG, ["max_rounds=", "data.fallback="]).canonical
 
 
 def test_the_demo_has_the_configuration_of_the_clone() -> None:

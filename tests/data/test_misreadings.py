@@ -12,6 +12,7 @@ import pytest
 import decentral
 from decentral.data import encoder, load, typed_columns
 from decentral.errors import DataError
+from decentral.experiment.named_run import NamedRun
 from decentral.runner.resuming import checkpoint_choice
 from decentral.runner.running import attempt
 from tests.compat.stored_examples import StopAfter, Stopped
@@ -244,7 +245,10 @@ def test_a_run_of_the_second_release_keeps_its_features(path, monkeypatch):
     with pytest.raises(Stopped):
         decentral.run(older, watch=StopAfter(11))
     arrays = dict(np.load(latest(older).path))
-    facts = json.loads(str(arrays["facts"])) | {"version": "0.2.0", "origin": checkpoint_choice.origin(experiment)}
+    facts = json.loads(str(arrays["facts"])) | {
+        "version": "0.2.0",
+        "origin": checkpoint_choice.origin(NamedRun(experiment)),
+    }
     del facts["reader"], facts["first_reader"]
     (experiment.folder / "checkpoint").mkdir(parents=True)
     np.savez(experiment.folder / "checkpoint" / "round-10.npz", **arrays | {"facts": json.dumps(facts)})

@@ -105,7 +105,7 @@ def dataset(table, keys):
         del data["split"]
     job = decentral.configure(data=data, graph="complete:1", algorithm="nids", problem="softmax")
     if "per_rank" in keys:
-        return sites.load(job.data, {0: "0"}, [0], lambda summarize: list(summarize().values()))[0]
+        return sites.load(job.data, {0: "0"}, [0], lambda summarize: list(summarize().values()), samples=job.samples)[0]
     return decentral.data.load(**{key: value for key, value in job.data.items() if key not in ("split", "weighting")})
 
 

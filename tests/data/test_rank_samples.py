@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from decentral.data import arrays, lazy, sites
-from decentral.data.rank_samples import RankSamples, TableWithSamples
+from decentral.data.rank_samples import RankSamples
 from decentral.errors import DataError
 
 pytestmark = pytest.mark.core
@@ -24,8 +24,8 @@ def share(dtype="f4", order="C"):
 
 
 def load(samples, **keys):
-    table = TableWithSamples({"name": "file", "per_rank": True, **keys}, samples)
-    return sites.load(table, {0: "0"}, [0], lambda summarize: list(summarize().values()))[0]
+    table = {"name": "file", "per_rank": True, **keys}
+    return sites.load(table, {0: "0"}, [0], lambda summarize: list(summarize().values()), samples=samples)[0]
 
 
 @pytest.mark.parametrize(("dtype", "order"), [("f4", "C"), ("f4", "F"), ("i2", "C"), ("f8", "F")])

@@ -77,7 +77,7 @@ def test_existing_paths_and_other_text_stay(home):
         Path(folder).mkdir(parents=True)
     kept = {"out": "~/runs", "data.path": "$SCRATCH/{agent}", "x0": "a$UNSET/new.npy", "name": "$SCRATCH"}
     kept |= {"algorithm.label": "$SCRATCH/own.py:Mine", "graph.label": "$K_n$", "data.label": "$UNSET"}
-    assert kept.items() <= parse(BASE, kept.items()).settings.items()
+    assert kept.items() <= parse(BASE, kept.items()).by_key.items()
     assert parse(BASE, ["out=~/other"]).out == f"{home}/other"
 
 

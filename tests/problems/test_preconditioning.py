@@ -212,7 +212,7 @@ def test_the_moments_of_many_blocks_take_a_few_matrices_of_memory(tmp_path):
     tracemalloc.start()
     sys.setprofile(leave_out_the_workspace_of_lapack)
     try:
-        found = preconditioning._coordinates(experiment, rows, Ranks())
+        found = preconditioning._coordinates(experiment, experiment.problem["l2"], rows, Ranks())
         peak = max([*peaks, tracemalloc.get_traced_memory()[1]])
     finally:
         sys.setprofile(None)

@@ -18,6 +18,7 @@ from decentral.runner.judging import advice, findings
 from decentral.runner.outcome import Ending
 from decentral.storage import formats, wrong_start
 from decentral.storage.run_record import RunRecord
+from tests.support.settling import settled
 
 CONFIG = """
 rounds = 600
@@ -40,7 +41,9 @@ def folder(tmp_path, monkeypatch):
 def advised(e, outcome, final_losses):
     """Return the advice that a finished run would have got with these losses."""
     outcome.record["final_losses"] = final_losses
-    findings.enter(findings.Result(e, outcome.run_record, Ending(Reason.FINISHED, outcome.rounds), True, outcome.trace))
+    settings, _ = settled(e, formulas=True)
+    ending = Ending(Reason.FINISHED, outcome.rounds)
+    findings.enter(findings.Result(settings, outcome.run_record, ending, True, outcome.trace))
     return advice.untried(e, outcome)
 
 

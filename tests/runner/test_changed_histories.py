@@ -17,8 +17,7 @@ from hypothesis import strategies as st
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 import decentral  # noqa: E402
-from decentral.kinds.neural import sparse_interval  # noqa: E402
-from decentral.networks import task_kind  # noqa: E402
+from decentral.experiment import spacing  # noqa: E402
 from decentral.runner.running import attempt  # noqa: E402
 from tests.runner import plain_loop  # noqa: E402
 from tests.runner.histories import Mishap, edited  # noqa: E402
@@ -66,8 +65,9 @@ def histories(draw):
 @pytest.fixture(autouse=True)
 def short_runs(monkeypatch):
     """The default of record.every is 2, from 16 rounds on 4, and from 32 on 8, or with epochs 5."""
-    monkeypatch.setattr(task_kind, "LEAST_INTERVAL", 2)
-    monkeypatch.setattr(task_kind, "sparse_interval", lambda rounds: sparse_interval(8 * rounds))
+    monkeypatch.setattr(spacing, "LEAST_FOR_TASK", 2)
+    of_network = spacing._of_network
+    monkeypatch.setattr(spacing, "_of_network", lambda e, rounds: of_network(e, 8 * rounds))
     monkeypatch.setattr(attempt, "HEARTBEAT", 0.0)
     monkeypatch.setattr(os, "fsync", lambda file: None)
 

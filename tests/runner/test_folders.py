@@ -18,6 +18,7 @@ from decentral import experiment, runner
 from decentral.cli import main
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
+from decentral.experiment.named_run import NamedRun
 from decentral.runner.resuming.checkpoint_choice import origin
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.folder import Lock
@@ -145,7 +146,8 @@ def test_the_target_matters_where_steps_are_chosen_for_it() -> None:
         ({"algorithm.estimator.name": "sgd"}, True),
     ):
         one, other = (
-            origin(chosen(**{"algorithm.name": "nids", "target.grad_norm_sq": level, **more})) for level in (1e-4, 1e-9)
+            origin(NamedRun(chosen(**{"algorithm.name": "nids", "target.grad_norm_sq": level, **more})))
+            for level in (1e-4, 1e-9)
         )
         assert (one == other) == same_origin
 

@@ -229,7 +229,7 @@ def must_continue(stored, asked, step):
 
 
 def settings_of(experiment):
-    return {(key, repr(value)) for key, value in experiment.settings.items()}
+    return {(key, repr(value)) for key, value in experiment.by_key.items()}
 
 
 def check_history(table, steps):

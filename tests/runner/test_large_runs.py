@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 
 import decentral
+from decentral.experiment import spacing
 from decentral.metrics import suspects
 from decentral.metrics.objective import Objective
-from decentral.preparation import rows
 from decentral.runner.judging.target_checks import TargetChecks
 from decentral.runner.running import attempt
 from tests.compat.stored_examples import StopAfter, Stopped
@@ -26,7 +26,7 @@ def folder(tmp_path, monkeypatch):
 
 @pytest.fixture
 def costly_rows(monkeypatch):
-    monkeypatch.setattr(rows, "CHEAP_SECONDS", 0.0)
+    monkeypatch.setattr(spacing, "CHEAP_SECONDS", 0.0)
 
 
 def run(size=4000, resume=False, watch=None, **keys):

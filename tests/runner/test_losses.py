@@ -91,8 +91,8 @@ def test_survivors_with_one_common_model_agree_on_it_again(here: Path, monkeypat
     """When a rank dies, some survivors may have finished a round that others have not. Their models then differ."""
     remains = runner.running.attempt.Attempt.remains
 
-    def with_different_models(attempt):
-        left = remains(attempt)
+    def with_different_models(attempt, remaining):
+        left = remains(attempt, remaining)
         left.start[:3] += 0.1
         return left
 

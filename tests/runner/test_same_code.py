@@ -106,9 +106,10 @@ def test_an_agent_does_not_move_to_another_file():
     ranks = Ranks.start()
     if ranks.rank == 1:
         Path("rows0.csv").write_text(FILES["rows1.csv"])
-    e = sites.hashed(decentral.load("job.toml"), ranks)
+    e = decentral.load("job.toml")
+    hashes = sites.hashed(e, ranks).sites
     with pytest.raises(ConfigError, match="agent 0 has moved to host"):
-        sites.load(e, ranks, build_graph(e), (np.arange(9) + 1) % ranks.size)
+        sites.load(e, hashes, ranks, build_graph(e), (np.arange(9) + 1) % ranks.size)
 
 
 @pytest.mark.mpi

@@ -21,6 +21,7 @@ from decentral.runner.running.sink import Sink
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.records import read_run_record
 from decentral.storage.run_record import AttemptEntry
+from tests.support.settling import settled
 
 pytestmark = pytest.mark.core
 
@@ -31,9 +32,9 @@ def job(out, **keys):
 
 
 def trained(e, monkeypatch, sinks=()):
-    setup = decentral.setup(e)
-    ledger = Ledger(e, setup, metrics_of(e, setup, Ranks()), Ranks(), None, [AttemptEntry()])
-    judge = Judge(e, setup, ledger)
+    settings, setup = settled(e)
+    ledger = Ledger(settings, setup, metrics_of(e, setup, Ranks()), Ranks(), None, [AttemptEntry()])
+    judge = Judge(setup, ledger)
     with monkeypatch.context() as patch:
         for module in (builtins, io, os):
             patch.setattr(module, "open", lambda name, *rest, **more: pytest.fail(f"{name} was opened"))

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.preparation import rows
+from decentral.experiment import spacing
 
 X = np.random.default_rng(0).normal(size=(2000, 4))
 METHOD = {"name": "d-psgd", "step_size": 0.1, "estimator": {"name": "sgd", "batch": 4}}
@@ -16,7 +16,7 @@ STUDY = {"name": "one", "graph": "ring:4", "rounds": 100, "algorithm": METHOD, "
 @pytest.mark.parametrize("status", ["finished", "interrupted"])
 def test_a_thinned_run_is_repeated_only_for_more_rows(tmp_path, monkeypatch, status):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(rows, "CHEAP_SECONDS", 0.0)
+    monkeypatch.setattr(spacing, "CHEAP_SECONDS", 0.0)
     monkeypatch.setattr("decentral.study.workers.QUICK", 0.0)  # The run keeps its checkpoint.
     np.savez("table.npz", X=X, y=X[:, 0] > 0)
 

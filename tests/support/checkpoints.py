@@ -1,6 +1,7 @@
 """Find the checkpoint of a stopped run."""
 
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import sites
 from decentral.preparation.prepare import load_problem
 from decentral.preparation.reading import Reading
 from decentral.runner.resuming.checkpoint_choice import Choice, Request
@@ -10,9 +11,11 @@ from decentral.storage.disks import Disks
 
 def latest(e):
     """Return the checkpoint that `run` would continue from without changes, or None."""
-    choice = Choice(e, Disks.find(Ranks(), e.folder), Request(resume=True))
+    run = sites.hashed(e, Ranks())
+    choice = Choice(run, Disks.find(Ranks(), e.folder), Request(resume=True))
     while start := choice.propose():
-        loaded = load_problem(remaining(e, start, Ranks()), Ranks(), start, Reading.of(e, start), with_optimum=False)
+        left = remaining(e, start, Ranks())
+        loaded = load_problem(run, Ranks(), start, Reading.of(e, start), remaining=left, with_optimum=False)
         if choice.takes(start, loaded):
             return start
     return None

@@ -16,7 +16,7 @@ from decentral.algorithms.all_reduce import AllReduce
 from decentral.algorithms.diloco import DiLoCo
 from decentral.algorithms.parts import methods_with_parts, parts_of
 from decentral.cli.preview import preview
-from decentral.experiment.spacing import LARGE_MODEL, row_spacing
+from decentral.experiment.spacing import LARGE_MODEL, Messages, record_every
 from decentral.report import read_runs
 from decentral.report.reading.modelled_time import Network, timed
 from decentral.torch import Task
@@ -90,7 +90,8 @@ def test_shorter_messages_space_the_rows_further(name, tmp_path):
         if name == "diloco":
             keys["evaluate"] = "mean"  # The common model needs no message.
         method = algorithms.build(keys)
-        spacings.append(row_spacing(experiment, setup.resolved, method, LARGE_MODEL, setup.weights))
+        messages = Messages(method, LARGE_MODEL, setup.resolved.dtype, setup.weights)
+        spacings.append(record_every(experiment, setup.rounds, messages=messages).every)
     assert spacings[1] == 8 * spacings[0]
 
 

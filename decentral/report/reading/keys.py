@@ -20,7 +20,10 @@ def _defaults() -> dict[str, Any]:
 
     A run has no schedule rather than a default one, and either rounds or epochs.
     """
-    values = flat(to_builtins(Experiment(name="defaults"))) | {"problem.l1": 0.0, "problem.precondition": False}
+    values = flat(to_builtins(Experiment(name="defaults").configured())) | {
+        "problem.l1": 0.0,
+        "problem.precondition": False,
+    }
     values["data.objective"] = values.pop("objective")
     alternatives = ("schedule.", "rounds", "epochs")
     return {key: value for key, value in values.items() if value not in ("", []) and not key.startswith(alternatives)}

@@ -12,10 +12,9 @@ import numpy as np
 
 from decentral import logs, problems
 from decentral.errors import Notice, Topic
-from decentral.experiment.own_data import has_free_intercept, is_published_matrix
-from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.names import ERRORS
+from decentral.preparation.settings import Settings
 from decentral.problems import accuracy, linear_objective
 from decentral.problems.linear_objective import LinearObjective
 from decentral.problems.pooled import objective
@@ -46,9 +45,9 @@ class Overtime:
     next_test: int = 0
 
     @classmethod
-    def of(cls, start: Checkpoint | None, experiment: Experiment) -> Overtime | None:
-        """Return that of a checkpoint, if it has met this experiment's target."""
-        if start is None or start.overtime.get("target") != experiment.target:
+    def of(cls, start: Checkpoint | None, settings: Settings) -> Overtime | None:
+        """Return that of a checkpoint, if it has met this run's target."""
+        if start is None or start.overtime.get("target") != settings.target:
             return None
         return cls(**start.overtime)
 
@@ -59,50 +58,50 @@ class Overtime:
         self.next_test = k + 1 + int(SPACING * k)
 
 
-def is_in_doubt(experiment: Experiment, setup: Setup) -> bool:
+def is_in_doubt(settings: Settings, setup: Setup) -> bool:
     """Whether this is a preconditioned run with a smooth objective on a wide table, whose Hessian is not the identity."""
     coordinates = setup.coordinates
     if coordinates is None or setup.data is None or not setup.data.l2 or setup.problem.nonsmooth_term is not None:
         return False
-    if coordinates.features - has_free_intercept(experiment) < setup.data.rows:  # The intercept is an unknown too.
+    if coordinates.features - settings.has_free_intercept < setup.data.rows:  # The intercept is an unknown too.
         return False
-    return not (coordinates.is_rotated and experiment.problem["name"] == "least-squares")
+    return not (coordinates.is_rotated and settings.problem_keys.name == "least-squares")
 
 
-def goes_on(experiment: Experiment, setup: Setup) -> bool:
+def goes_on(settings: Settings, setup: Setup) -> bool:
     """Whether the run needs accurate coefficients to end. Its target must ask for the optimum, and that must be known."""
-    if setup.data is None or not experiment.has_own_data or not experiment.target.keys() & set(ERRORS):
+    if setup.data is None or not settings.has_own_data or not settings.target.keys() & set(ERRORS):
         return False
-    if setup.coordinates is None and is_published_matrix(experiment, setup.data.dataset):
+    if setup.coordinates is None and settings.is_published_matrix:
         return False
     problem: Any = setup.problem
-    if not problem.convex or not problems.has_ridge(experiment.problem["name"]):
+    if not problem.convex or not problems.has_ridge(settings.problem_keys.name):
         return False
     return problem.nonsmooth_term is None or problem.largest_curvature > 0  # The proximal solver needs that bound.
 
 
-def _objective_and_mean(experiment: Experiment, setup: Setup, x: Array) -> tuple[LinearObjective, Array]:
+def _objective_and_mean(settings: Settings, setup: Setup, x: Array) -> tuple[LinearObjective, Array]:
     assert setup.data is not None and setup.data.l2 is not None
     hood = setup.hood
     problem = setup.evaluated_problem
-    has_intercept = has_free_intercept(experiment)
+    has_intercept = settings.has_free_intercept
     pooled = linear_objective.of_problem(problem, setup.coordinates, setup.data.l2, has_intercept, hood)
     return pooled, hood.sum(on_host(x.sum(axis=0, dtype=np.float64))) / hood.graph.n_agents
 
 
-def lacks_optimum(experiment: Experiment, setup: Setup, x: Array) -> bool:
+def lacks_optimum(settings: Settings, setup: Setup, x: Array) -> bool:
     """Whether Newton's method finds none without a penalty, as on separable classes. The run would never end. COLLECTIVE."""
     assert setup.data is not None
     if setup.data.l2 or setup.problem.nonsmooth_term is not None or setup.problem.targets == "numbers":
         return False
-    pooled, mean = _objective_and_mean(experiment, setup, x)
+    pooled, mean = _objective_and_mean(settings, setup, x)
     found = accuracy.minimize(pooled, mean.reshape(-1, pooled.coordinates.features), SETTLED)
     return not found.error <= SETTLED.accuracy
 
 
-def is_accurate(experiment: Experiment, setup: Setup, x: Array) -> bool:
+def is_accurate(settings: Settings, setup: Setup, x: Array) -> bool:
     """Test the mean of the models x (n, d) as an estimator does. COLLECTIVE."""
-    pooled, mean = _objective_and_mean(experiment, setup, x)
+    pooled, mean = _objective_and_mean(settings, setup, x)
     if setup.problem.nonsmooth_term is None:
         return accuracy.error_of(pooled, mean) <= accuracy.ACCURACY
     with logs.listening(mute=True):  # The solver's warning is about the metric "gap".
@@ -110,13 +109,13 @@ def is_accurate(experiment: Experiment, setup: Setup, x: Array) -> bool:
     return accuracy.distance_from(pooled, mean, best) <= accuracy.ACCURACY
 
 
-def warnings(experiment: Experiment, setup: Setup, x: Array) -> list[str]:
+def warnings(settings: Settings, setup: Setup, x: Array) -> list[str]:
     """Return a warning unless the bound shows that the mean of the final models x (n, d) is accurate. COLLECTIVE."""
-    if not is_in_doubt(experiment, setup):
+    if not is_in_doubt(settings, setup):
         return []
     coordinates = setup.coordinates
     assert coordinates is not None and setup.data is not None and setup.data.l2
-    columns = coordinates.features - has_free_intercept(experiment)
+    columns = coordinates.features - settings.has_free_intercept
     hood = setup.hood
     agents = hood.graph.n_agents
     mean = hood.sum(on_host(x.sum(axis=0, dtype=np.float64, keepdims=True))) / agents

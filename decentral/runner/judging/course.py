@@ -6,11 +6,11 @@ from collections.abc import Iterable
 import numpy as np
 
 from decentral.algorithms.base import local_steps_of
-from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.names import VANISHING, WORST
 from decentral.metrics.rows import Metrics
 from decentral.metrics.trend import Spans, Trend
+from decentral.preparation.settings import Settings
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
 
@@ -41,13 +41,13 @@ class Course:
         misses: The spans of `miss`, for the metrics of the target that need not vanish at the optimum.
     """
 
-    def __init__(self, experiment: Experiment, setup: Setup, metrics: Metrics, start: Checkpoint | None):
-        self.experiment = experiment
+    def __init__(self, settings: Settings, setup: Setup, metrics: Metrics, start: Checkpoint | None):
+        self.settings = settings
         self.setup = setup
         self.metrics = metrics
-        self.counts_disagreement = experiment.has_auto_rounds
-        self.watched = _watched(experiment)
-        self.other_targets = [name for name in experiment.target if name not in VANISHING]
+        self.counts_disagreement = settings.has_auto_rounds
+        self.watched = _watched(settings)
+        self.other_targets = [name for name in settings.target if name not in VANISHING]
         self.error = math.nan
         self.age = 0
         self.begins_span = False
@@ -89,7 +89,7 @@ class Course:
         """Return the largest distance of these metrics from their targets, relative to the targets. Met ones have 0."""
         distances = [0.0]
         for name in names:
-            level = self.experiment.target[name]
+            level = self.settings.target[name]
             distance = row.get(name, math.inf) - level
             if name in self.metrics.maximized:
                 distance = level - row.get(name, -math.inf)
@@ -128,7 +128,7 @@ class Course:
         """
         if self.miss(row, self.other_targets):
             return math.inf
-        target = self.experiment.target
+        target = self.settings.target
         factors = [self._estimate(name, suspected | row) / level for name, level in target.items() if name in VANISHING]
         return self.rounds_to_fall(max(factors, default=1.0))
 
@@ -153,9 +153,9 @@ class Course:
         return rounds * math.log(max(factor, 1.0)) / math.log(earlier / latest)
 
 
-def _watched(experiment: Experiment) -> str:
+def _watched(settings: Settings) -> str:
     """Return the squared gradient norm that suits the target, or the other one if only that is computed."""
     order = ["grad_norm_sq", "grad_norm_sq_worst"]
-    if experiment.target.keys() & WORST.values():
+    if settings.target.keys() & WORST.values():
         order.reverse()
-    return next((name for name in order if name in experiment.metrics), order[0])
+    return next((name for name in order if name in settings.metrics), order[0])

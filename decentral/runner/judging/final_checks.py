@@ -13,7 +13,6 @@ import numpy as np
 
 from decentral.algorithms.abilities import should_agree
 from decentral.autotune.plan import REFINING_ROUNDS
-from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import METRICS, WORST
@@ -22,6 +21,7 @@ from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.suspects import farthest
 from decentral.metrics.trend import DEEP, is_untrained
 from decentral.networks import guessing
+from decentral.preparation.settings import Settings
 from decentral.problems.consensus import Consensus
 from decentral.problems.neural import NeuralProblem
 from decentral.runner.judging import task_faults
@@ -70,14 +70,14 @@ class End:
 Rule = Callable[[Course, End], Ending | None]
 
 
-def rules_for(experiment: Experiment, setup: Setup) -> list[Rule]:
+def rules_for(settings: Settings, setup: Setup) -> list[Rule]:
     """Return the rules that can fail an attempt after its last round."""
     rules: list[Rule] = [Grown(WORSE, after=-1)]
     # The logistic loss has bounded gradients, so unstable mixing need not blow up.
     is_unchecked = setup.may_restart and setup.expected is None and setup.problem.convex
-    if is_unchecked and experiment.x0 == "zero" and not experiment.has_auto_rounds:
+    if is_unchecked and settings.x0 == "zero" and not settings.has_auto_rounds:
         rules.append(Grown(1.0, after=WARM_UP))
-    if setup.may_restart and experiment.target and not experiment.has_auto_rounds:
+    if setup.may_restart and settings.target and not settings.has_auto_rounds:
         rules.append(no_progress)
     if setup.restarts_if_untrained:
         rules.append(collapse)
@@ -150,7 +150,7 @@ def measure(course: Course, ending: Ending, end: End, record: RunRecord) -> None
         record.agents_losses = losses_if_unlearned(setup, metrics, end.first_row, end.last_row, end.index)
     if has_all_rounds or ending.reason is Reason.STOPPED_EARLY:
         record.training_losses = _training_losses_if_test_stays(course, end)
-    elif setup.problem.convex and course.experiment.target.keys() & WORST.keys():
+    elif setup.problem.convex and course.settings.target.keys() & WORST.keys():
         x = metrics.snapshots.models(end.index)
         some = farthest(metrics.objective, x, FARTHEST_AGENTS)
         worst = metrics.objective.of_agents(x[None], some)
@@ -184,7 +184,7 @@ def guesses(course: Course, ending: Ending, end: End) -> bool | None:
 def warnings(course: Course, ending: Ending, end: End, best: Best) -> list[str]:
     """Return what the user should know about the final models."""
     found = []
-    if course.experiment.kind.is_task and end.x is not None:
+    if course.settings.kind.is_task and end.x is not None:
         mean_of = partial(course.metrics.shared.final_mean, end.x, ending.round)
         found += task_faults.buffer_warnings(course.setup, course.metrics, end.statistics, mean_of)
     found += _wrong_directions(course, ending, end, best)
@@ -198,7 +198,7 @@ def _wrong_directions(course: Course, ending: Ending, end: End, best: Best) -> l
     """Warn if the untrained model is the winner by a metric of the user, for which higher may be better."""
     winners = {}
     if ending.reason is Reason.TARGET_REACHED and ending.round == 0:
-        winners = dict.fromkeys(course.experiment.target, "the untrained model meets the target")
+        winners = dict.fromkeys(course.settings.target, "the untrained model meets the target")
     elif ending.reason.status == "finished" and ending.round > 0 and best.round == 0:
         winners = {best.metric: "the untrained model is the best"}
     return [
@@ -212,7 +212,7 @@ def _training_losses_if_test_stays(course: Course, end: End) -> list[float]:
     """Return the first and the last training loss of a network whose test loss has not fallen, and otherwise []."""
     first = end.first_row.get("test_loss", math.nan)
     last = end.last_row.get("test_loss", math.nan)
-    if course.experiment.kind.seeks_exact_optimum or "loss" in end.last_row or not is_untrained(first, last):
+    if course.settings.kind.seeks_exact_optimum or "loss" in end.last_row or not is_untrained(first, last):
         return []
     assert end.x is not None
     metrics = course.metrics

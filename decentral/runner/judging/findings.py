@@ -11,10 +11,10 @@ from typing import NamedTuple
 import numpy as np
 
 from decentral.algorithms.abilities import evaluates_common, is_isolated
-from decentral.algorithms.base import whose_step_sizes
-from decentral.experiment import Experiment, auto_rounds
+from decentral.experiment import Experiment
 from decentral.metrics.names import ERRORS, METRICS, VANISHING, WORST, tests_mean
 from decentral.metrics.trend import is_untrained
+from decentral.preparation.settings import Settings
 from decentral.runner.judging.final_checks import ROUNDS_TO_LEARN
 from decentral.runner.outcome import Ending, Reason
 from decentral.state import Array
@@ -48,7 +48,7 @@ class Finding(NamedTuple):
 class Result:
     """A run that has ended. `guesses` is the result of `final_checks.guesses`."""
 
-    experiment: Experiment
+    settings: Settings
     record: RunRecord
     ending: Ending
     began_untrained: bool
@@ -57,14 +57,14 @@ class Result:
 
     @cached_property
     def metric(self) -> str:
-        return progress_metric(self.experiment, self.trace)
+        return progress_metric(self.settings, self.trace)
 
     @property
     def should_have_converged(self) -> bool:
         """Whether an exact method has made a number of rounds with all its agents."""
         if self.ending.reason is not Reason.FINISHED or self.ending.cause or not self.record.exact or self.record.lost:
             return False
-        return self.experiment.kind.seeks_exact_optimum and not is_isolated(self.experiment.method()[0])
+        return self.settings.kind.seeks_exact_optimum and not is_isolated(self.settings.method)
 
 
 def enter(result: Result) -> None:
@@ -83,19 +83,19 @@ def _rules_for(result: Result) -> list[Callable[[Result], Finding | None]]:
         return [cause_of_ending]
     if result.ending.reason is Reason.TARGET_REACHED:
         return [agents_unlearned, loose_target, drift]
-    if is_isolated(result.experiment.method()[0]):
+    if is_isolated(result.settings.method):
         return [agents_unlearned, overfitting, drift]
     return [agents_unlearned, mean_unlearned, overfitting, out_of_rounds, drift]
 
 
-def progress_metric(e: Experiment, trace: Mapping[str, Array]) -> str:
+def progress_metric(settings: Settings | Experiment, trace: Mapping[str, Array]) -> str:
     """Return the recorded metric that shows progress best, or "". The gradient of a network may grow while it learns."""
     names: tuple[str, ...] = LOSSES
-    if e.kind.seeks_exact_optimum:
-        targeted = [name for name in ERRORS if name in e.target]
+    if settings.kind.seeks_exact_optimum:
+        targeted = [name for name in ERRORS if name in settings.target]
         names = (*targeted, *ERRORS, *LOSSES)
     names += OTHER_SIGNS
-    if e.problem["name"] == "consensus":
+    if settings.problem_keys.name == "consensus":
         names = ("consensus",)
     return next((name for name in names if name in trace and trace[name][0] > 1e-12), "")
 
@@ -129,7 +129,7 @@ def cause_of_ending(result: Result) -> Finding:
 
 def loose_target(result: Result) -> Finding | None:
     """The target has asked for little or no progress. A start whose error is 0 needs none."""
-    target = result.experiment.target
+    target = result.settings.target
     rounds = result.ending.round
     errors = [name for name in ERRORS if name in target]
     if not result.began_untrained or (rounds and not errors) or not target.keys() <= METRICS.keys():
@@ -182,7 +182,7 @@ def _unimproved_scores(result: Result) -> list[str]:
     maximized = [name for name in result.record.maximize if name in trace and tests_mean(name)]
     if any(not trace[name][-1] <= trace[name][0] for name in maximized):  # NaN leaves it open.
         return []
-    if result.experiment.kind.is_task or "test_error" not in trace:
+    if result.settings.kind.is_task or "test_error" not in trace:
         return maximized
     if is_untrained(trace["test_error"][0], trace["test_error"][-1]):
         return ["test_error"]
@@ -190,8 +190,7 @@ def _unimproved_scores(result: Result) -> list[str]:
 
 
 def _not_learned(result: Result, evidence: str) -> Finding:
-    e = result.experiment
-    text = f"did not learn (with {whose_step_sizes(e.algorithm, e.method()[0])})"
+    text = f"did not learn (with {result.settings.step_sizes})"
     if apart := _how_far_apart(result, SUSPECT):
         return Finding(Cause.NOT_LEARNED_APART, f"{text} and {apart}")
     return Finding(Cause.NOT_LEARNED, text + evidence)
@@ -221,10 +220,10 @@ def _has_fitted(record: RunRecord) -> bool:
 
 def out_of_rounds(result: Result) -> Finding | None:
     """The run has ended before its target, and rounds = "auto" applies to it."""
-    e = result.experiment
-    if result.ending.reason is not Reason.FINISHED or e.epochs or not result.record.problem.L:
+    settings = result.settings
+    if result.ending.reason is not Reason.FINISHED or settings.epochs or not result.record.problem.L:
         return None
-    if result.record.search_failed or auto_rounds.why_not(e) or not e.target.keys() <= set(VANISHING):
+    if result.record.search_failed or not settings.suits_auto_rounds or not settings.target.keys() <= set(VANISHING):
         return None
     return Finding(Cause.OUT_OF_ROUNDS, "ran out of rounds before it reached the target")
 
@@ -247,7 +246,7 @@ def measured_losses(record: RunRecord) -> FinalLosses | None:
 def _how_far_apart(result: Result, tolerance: float) -> str:
     """Say how much worse than their mean model the agents ended, or return "" if they are close or meant to differ."""
     losses = measured_losses(result.record)
-    method, _ = result.experiment.method()
+    method = result.settings.method
     if losses is None or getattr(method, "personalized", False) or evaluates_common(method):
         return ""
     negligible = 0.0

@@ -122,7 +122,7 @@ class Solved:
         approaches_target = has_fallen(course.misses.ago(3).least, course.misses.ago(1).least)
         if falls_fast or approaches_target:
             return None
-        target = course.experiment.target
+        target = course.settings.target
         missed = [name for name in course.other_targets if course.miss(row, [name])]
         if not missed:
             return None

@@ -29,7 +29,7 @@ def cause(course: Course, end: End, trace: Mapping[str, Array]) -> Cause | None:
     if not has_columns or not math.isfinite(setup.facts.L) or not setup.problem.convex or end.round < STALL_WARM_UP:
         return None
 
-    replay = Course(course.experiment, setup, course.metrics, None)
+    replay = Course(course.settings, setup, course.metrics, None)
     replay.counts_disagreement = True
     replay.errors = Spans(end.round)
     replay.misses = Spans(end.round)
@@ -49,7 +49,7 @@ def cause(course: Course, end: End, trace: Mapping[str, Array]) -> Cause | None:
             found.append((ending.cause, replay.errors.ago(1).least))
 
     for named, error in found:
-        if named in AT_OPTIMUM and not course.experiment.target:
+        if named in AT_OPTIMUM and not course.settings.target:
             return None
         if named in AT_OPTIMUM or not has_fallen(error, replay.error):
             return named

@@ -15,7 +15,6 @@ import math
 from decentral import logs
 from decentral.errors import Notice, Topic
 from decentral.estimators import LOCAL
-from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.problems.sides import on_host
 from decentral.runner.judging import coefficient_error, final_checks, findings, health, hindsight, task_faults
@@ -48,26 +47,24 @@ class Judge:
         has_warned: Whether this or an earlier attempt has warned that the run takes far longer than expected.
     """
 
-    def __init__(
-        self, experiment: Experiment, setup: Setup, ledger: Ledger, has_warned: bool = False, is_fit: bool = False
-    ):
-        self.experiment = experiment
+    def __init__(self, setup: Setup, ledger: Ledger, has_warned: bool = False, is_fit: bool = False):
+        self.settings = settings = ledger.settings
         self.setup = setup
         self.ledger = ledger
         self.has_warned = has_warned
         self.is_fit = is_fit
-        self.course = Course(experiment, setup, ledger.metrics, ledger.start)
-        self.stopping = Stopping(experiment.target, ledger.metrics.maximized, ledger.metrics.objective)
+        self.course = Course(settings, setup, ledger.metrics, ledger.start)
+        self.stopping = Stopping(settings.target, ledger.metrics.maximized, ledger.metrics.objective)
         self.checks = TargetChecks(self.course, ledger.row_rounds, ledger.start, may_end_late=is_fit)
         self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
         self._progress_rules = self._choose_progress_rules()
-        self._final_rules = final_checks.rules_for(experiment, setup)
-        self._needs_accuracy = not is_fit and coefficient_error.goes_on(experiment, setup)
+        self._final_rules = final_checks.rules_for(settings, setup)
+        self._needs_accuracy = not is_fit and coefficient_error.goes_on(settings, setup)
 
     def _choose_progress_rules(self) -> list[health.Rule]:
         course = self.course
         setup = course.setup
-        if self.experiment.has_auto_rounds:
+        if self.settings.has_auto_rounds:
             return health.out_of_reach_rules(course, self.forecast, self._norm_of_mean)
         is_searched = setup.expected is not None or setup.may_restart
         has_floor = setup.method.floor or setup.oracle.estimator.name in ("sgd", *LOCAL)
@@ -94,7 +91,7 @@ class Judge:
             if not self.ledger.records(int(row["round"])):
                 return None
             ending = self._check_progress(index, row)
-            is_at_limit = self.experiment.has_auto_rounds and row["round"] == self.ledger.end
+            is_at_limit = self.settings.has_auto_rounds and row["round"] == self.ledger.end
             if is_at_limit or (ending and self.leaves_models(ending)):
                 row |= self.stopping.worst(row, self.ledger.metrics.models_of(index))
         return ending or self._follow_best(row)
@@ -106,15 +103,15 @@ class Judge:
         if not self._needs_accuracy:
             return Ending(Reason.TARGET_REACHED, k)
         models = ledger.metrics.models_of(index)
-        ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.experiment, self.setup, models)
+        ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.settings, self.setup, models)
         if ledger.has_accurate_coefficients:
             return Ending(Reason.TARGET_REACHED, k)
         if ledger.overtime is None:
-            if coefficient_error.lacks_optimum(self.experiment, self.setup, models):
+            if coefficient_error.lacks_optimum(self.settings, self.setup, models):
                 why = f"round {k} meets the target, but the coefficients would keep growing"
                 return Ending(Reason.OUT_OF_REACH, k, why, Cause.NO_OPTIMUM)
             log.info(f"round {k} meets the target. The run goes on until its coefficients are accurate")
-            ledger.overtime = coefficient_error.Overtime(dict(self.experiment.target), k)
+            ledger.overtime = coefficient_error.Overtime(dict(self.settings.target), k)
             self.checks.end()
         ledger.overtime.note_miss(k)
         return None
@@ -139,19 +136,19 @@ class Judge:
         found = self.checks.worst.get(int(row["round"]))
         if found is None:
             return self.stopping.confirm(row, self.ledger.metrics.models_of(index))
-        worst = dict.fromkeys(self.experiment.target, found)
+        worst = dict.fromkeys(self.settings.target, found)
         if self.stopping.is_reached(worst):
             return worst
         self.stopping.suspected = worst
         return {}
 
     def _check_progress(self, index: int, row: Row) -> Ending | None:
-        if self.experiment.has_auto_rounds and int(row["round"]) not in self.ledger.row_rounds:
+        if self.settings.has_auto_rounds and int(row["round"]) not in self.ledger.row_rounds:
             return None  # Only max_rounds has made this row, and a run with a higher limit must end alike.
         if not self._progress_rules or not self.course.note(row):
             return None
         ending = health.first_ending(self._progress_rules, index, row)
-        if ending is None and self.experiment.has_auto_rounds and self.ledger.overtime is None:
+        if ending is None and self.settings.has_auto_rounds and self.ledger.overtime is None:
             if self.is_fit and (self._is_slow(row) or self._is_costly(row)):
                 return Ending(Reason.FINISHED, int(row["round"]), "Newton steps will finish the fit", Cause.ROUND_LIMIT)
             self._warn_if_late(row)
@@ -184,7 +181,7 @@ class Judge:
 
     def forecast(self, row: Row) -> float:
         """Return the rounds from the latest row to the target, at the measured rate, or infinity if they are unknown."""
-        if not self.experiment.has_auto_rounds or not row:
+        if not self.settings.has_auto_rounds or not row:
             return math.inf
         if self.ledger.overtime is not None:
             return self.course.rounds_to_fall(FURTHER_FALL)
@@ -206,7 +203,7 @@ class Judge:
             return
         self.has_warned = True
         warning = f"the run expected about {setup.expected:,.0f} rounds, but {needs}"
-        if not self.experiment.max_rounds:
+        if not self.settings.max_rounds:
             warning += ". max_rounds sets a limit"
         log.warning(Notice.of(Topic.SPEED, warning))
 
@@ -214,10 +211,10 @@ class Judge:
         """Whether the models at the row of this ending are worth keeping."""
         if not ending.reason.blames_step_sizes:
             return True
-        if ending.reason not in STALLS or not self.experiment.target:
+        if ending.reason not in STALLS or not self.settings.target:
             return False
         allowed = self.course.errors.first
-        if self.experiment.has_auto_rounds:  # Its error counts the disagreement, which is zero at first.
+        if self.settings.has_auto_rounds:  # Its error counts the disagreement, which is zero at first.
             allowed *= WORSE
         return self.course.error <= allowed
 
@@ -230,26 +227,26 @@ class Judge:
             for rule in self._final_rules:
                 if ending := rule(self.course, end):
                     return ending
-        if self.experiment.has_auto_rounds:
-            why = f"round {end.round}: the run has used up max_rounds = {self.experiment.max_rounds}"
+        if self.settings.has_auto_rounds:
+            why = f"round {end.round}: the run has used up max_rounds = {self.settings.max_rounds}"
             return Ending(Reason.FINISHED, end.round, why, Cause.ROUND_LIMIT)
         return Ending(Reason.FINISHED, end.round)
 
     def review(self, ending: Ending, end: End) -> Ending:
         """Return the final form of an ending, and enter its cause and the warnings in the run's record."""
         ledger = self.ledger
-        if self.experiment.kind.is_task:
+        if self.settings.kind.is_task:
             with ledger.overhead.counting("control"):
                 ending = task_faults.with_true_cause(ending, self.setup)
         if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
             return ending
-        if self.experiment.target and ledger.row_rounds.thins_out:
+        if self.settings.target and ledger.row_rounds.thins_out:
             ledger.record.last_miss = self.checks.approach.last_miss
         entry = ledger.attempts[-1]
         if ending.reason in STALLS and self.course.errors:
             entry.least_error = self.course.errors.least
-        if end.x is not None and self.experiment.target:
-            entry.miss = min(self.course.miss(end.last_row, self.experiment.target), 1e300)
+        if end.x is not None and self.settings.target:
+            entry.miss = min(self.course.miss(end.last_row, self.settings.target), 1e300)
         if ending.reason.blames_step_sizes:
             ending = self._with_consequence(ending, end)
         with ledger.overhead.counting("metrics"):
@@ -259,7 +256,7 @@ class Judge:
             guesses = final_checks.guesses(self.course, ending, end)
         if ledger.ranks.rank == 0 and not ending.restarts and not self.is_fit:
             trace = ledger.trace.columns()
-            result = findings.Result(ledger.experiment, ledger.record, ending, self._began_untrained(), trace, guesses)
+            result = findings.Result(ledger.settings, ledger.record, ending, self._began_untrained(), trace, guesses)
             if result.should_have_converged:
                 result.ending = ending._replace(cause=hindsight.cause(self.course, end, trace))
             findings.enter(result)
@@ -267,13 +264,13 @@ class Judge:
 
     def _with_consequence(self, ending: Ending, end: End) -> Ending:
         """Decide what follows an instability. Only that is answered by a restart, which takes smaller steps."""
-        e = self.experiment
+        settings = self.settings
         may_restart = self.setup.may_restart
-        if not e.has_auto_rounds:
+        if not settings.has_auto_rounds:
             return ending._replace(restarts=may_restart)
         if may_restart and ending.round >= self.ledger.end:
             ending = ending._replace(
-                detail=f"{ending.detail}. max_rounds = {e.max_rounds} leaves no round for a restart"
+                detail=f"{ending.detail}. max_rounds = {settings.max_rounds} leaves no round for a restart"
             )
         elif may_restart and self._restarts_were_futile():
             ending = ending._replace(detail=f"{ending.detail}. Restarts with smaller steps have not helped")
@@ -292,7 +289,7 @@ class Judge:
 
     def _began_untrained(self) -> bool:
         """A checkpoint, a PyTorch module and given weights other than zero may all be fitted already."""
-        x0 = self.experiment.x0
+        x0 = self.settings.x0
         if self.ledger.start is not None or x0 == "model":
             return False
         return x0 == "random" or isinstance(x0, float) or not self.setup.start.any()

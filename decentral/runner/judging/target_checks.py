@@ -80,7 +80,7 @@ class TargetChecks:
     def __init__(self, course: Course, row_rounds: RowRounds, start: Checkpoint | None, may_end_late: bool = False):
         self.course = course
         self.row_rounds = row_rounds
-        self.target = course.experiment.target
+        self.target = course.settings.target
         self.objective = course.metrics.objective
         self.hood = self.objective.hood
         self.worst: dict[int, float] = {}
@@ -125,7 +125,7 @@ class TargetChecks:
 
     def _is_screened(self, k: int) -> bool:
         """In the first rounds, and at a loose target, the models are too far from the optimum for the bound."""
-        if self.course.experiment.has_auto_rounds and self.approach.largest_factor < LOOSE:
+        if self.course.settings.has_auto_rounds and self.approach.largest_factor < LOOSE:
             return False
         return self._bound is not None and k >= self.row_rounds.whole_until
 

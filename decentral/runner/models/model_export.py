@@ -167,7 +167,9 @@ def _rebuilt(folder: Path) -> tuple[Experiment, Any]:
     """Return the configuration of a run, and a problem with its initial module. This runs the user's code."""
     e = stored_experiment(folder)
     if not e.kind.has_module:
-        raise ConfigError(f'{folder} is a run of "{e.problem["name"]}", not of a network: its models are in final.npz')
+        raise ConfigError(
+            f'{folder} is a run of "{e.problem_keys.name}", not of a network: its models are in final.npz'
+        )
     with logs.listening(mute=True):
         return e, losses.for_model(e)
 

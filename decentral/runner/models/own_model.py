@@ -2,17 +2,17 @@
 
 import numpy as np
 
-from decentral.experiment.site_files import SiteTable
+from decentral.experiment.site_files import Sites
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.outcome import Outcome
 from decentral.state import Array
 from decentral.transport.tags import Tag
 
 
-def own_model(outcome: Outcome, table: SiteTable, ranks: Ranks) -> Array | None:
+def own_model(outcome: Outcome, sites: Sites, ranks: Ranks) -> Array | None:
     """Return the value for `Outcome.own_x`. It comes from rank 0, so that a stored result has it too. COLLECTIVE."""
-    agents = ranks.all_gather(table.own_agents[0])
-    models = _models_by_agent(outcome, table.agents.tolist())
+    agents = ranks.all_gather(sites.own_agents[0])
+    models = _models_by_agent(outcome, sites.agents.tolist())
     layouts = ranks.share(lambda: {str(agent): (len(x), x.dtype.str) for agent, x in models.items()})
     if ranks.rank == 0:
         for rank, agent in enumerate(agents):

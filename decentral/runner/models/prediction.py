@@ -73,7 +73,7 @@ def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False
     if not e.data or described.text:
         raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")
     require_scaling(folder, described)
-    name = e.problem["name"]
+    name = e.problem_keys.name
     if probabilities and name not in LOGISTIC:
         raise ConfigError(
             f'{folder} is a run of "{name}", and only {", ".join(LOGISTIC)} give probabilities: leave out probabilities=True'
@@ -170,7 +170,7 @@ def _outputs(
     """The problem, and the outputs (rows, k) of the mean model of final.npz, with `parameters` (1, d), for the scaled rows X."""
     count = X.shape[0]
     X = X.astype(e.dtype) if sparse.is_sparse(X) else np.ascontiguousarray(X, e.dtype)
-    if sparse.is_sparse(X) and not problems.takes_sparse(problems.load(e.problem["name"])):
+    if sparse.is_sparse(X) and not problems.takes_sparse(problems.load(e.problem_keys.name)):
         X = sparse.dense(X, "rows", "Pass fewer rows at a time")
     y = np.zeros(count, np.int64) if len(classes) > 2 else np.ones((count, *target_shape), e.dtype)
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)

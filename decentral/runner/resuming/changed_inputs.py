@@ -11,6 +11,7 @@ from typing import Any
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.meanings import with_objective
+from decentral.experiment.named_run import NamedRun
 from decentral.networks.task_loading import is_object
 from decentral.preparation import inputs
 from decentral.roles import Hashed, Role, put
@@ -22,16 +23,16 @@ TASK = "problem.task"
 EDGE_UPDATE = "algorithm.edge_update"
 
 
-def origin(e: Experiment, other_values: Mapping[str, Any] | None = None) -> str:
+def origin(run: NamedRun, other_values: Mapping[str, Any] | None = None) -> str:
     """Return the digest by which a checkpoint names its configuration and the content of its files.
 
-    `other_values` replace those of `e`, by dotted key.
+    `other_values` replace its own, by dotted key.
     """
-    table = json.loads(e.essence)
+    table = json.loads(run.canonical)
     for key, value in (other_values or {}).items():
         put(table, key, value)
-    for key in e.roles.outside(Hashed.IN_ORIGIN):
-        if role_of(e, key) is not Role.FROM_THE_START:
+    for key in run.experiment.roles.outside(Hashed.IN_ORIGIN):
+        if role_of(run.experiment, key) is not Role.FROM_THE_START:
             put(table, key, None)
     return sha256(json.dumps(table, sort_keys=True).encode()).hexdigest()[:16]
 
@@ -40,8 +41,8 @@ def role_of(e: Experiment, key: str) -> Role | None:
     """Return the declared role of a key. The exception is a target for which step sizes may be searched."""
     if e.has_auto_rounds and key.partition(".")[0] in ("rounds", "target"):  # They decide the work of a round.
         return Role.FROM_THE_START
-    if key.partition(".")[0] == "target" and "auto" in e.algorithm.values():
-        is_network = e.problem["name"] in ("torch", "task")
+    if key.partition(".")[0] == "target" and any("." not in name for name in e.method_keys.on_auto):
+        is_network = e.problem_keys.name in ("torch", "task")
         if not is_network and e.method()[1].name not in ("sgd", *LOCAL):
             return Role.FROM_THE_START
     return e.roles.of(key)
@@ -49,14 +50,18 @@ def role_of(e: Experiment, key: str) -> Role | None:
 
 @dataclass
 class StoredRun:
-    """A run folder, compared with the experiment `e`. Its files are read when they are needed."""
+    """A run folder, compared with the `run` that is asked for. Its files are read when they are needed."""
 
     folder: Path
-    e: Experiment
+    run: NamedRun
+
+    @property
+    def e(self) -> Experiment:
+        return self.run.experiment
 
     @property
     def is_own(self) -> bool:
-        return self.folder == self.e.folder
+        return self.folder == self.run.folder
 
     @cached_property
     def record(self) -> RunRecord:
@@ -66,13 +71,13 @@ class StoredRun:
     @cached_property
     def settings(self) -> Mapping[str, Any]:
         if self.is_own:  # The digest vouches for all keys that matter.
-            return self.e.settings
+            return self.e.by_key
         return read_configured(self.folder)
 
     @cached_property
     def differing(self) -> dict[str, Role | None]:
         """The keys that have another value, with their roles."""
-        asked, stored = with_objective(self.e.settings), with_objective(self.settings)
+        asked, stored = with_objective(self.e.by_key), with_objective(self.settings)
         keys = [key for key in asked | stored if asked.get(key) != stored.get(key)]
         if self.has_other_object:
             keys.remove(TASK)
@@ -83,13 +88,13 @@ class StoredRun:
     @property
     def has_other_object(self) -> bool:
         """Whether both runs have a Task object, but with other names. These are digests of its code and data."""
-        names = {self.e.problem.get("task", ""), self.settings.get(TASK, "")}
+        names = {self.e.problem_keys.task, self.settings.get(TASK, "")}
         return len(names) == 2 and all(isinstance(name, str) and is_object(name) for name in names)
 
     @property
     def has_named_update(self) -> bool:
         """Whether this run had the edge update that `e` names, without naming it. Old folders leave "zero-sum" out."""
-        if EDGE_UPDATE in self.settings or self.e.settings.get(EDGE_UPDATE) != "zero-sum":
+        if EDGE_UPDATE in self.settings or self.e.by_key.get(EDGE_UPDATE) != "zero-sum":
             return False
         return self.record.parameters.get("edge_update") == "zero-sum"
 
@@ -102,7 +107,7 @@ class StoredRun:
         """Whether a decisive key differs. If it names a file, only `has_same_files` can tell."""
         if self.settings.get("rounds") == "auto" and not self.e.has_auto_rounds:
             return True
-        return any(key not in self.e.contents for key in self.keys(Role.FROM_THE_START))
+        return any(key not in self.run.contents for key in self.keys(Role.FROM_THE_START))
 
     def has_same_files(self, checkpoint: Checkpoint) -> bool:
         """Whether the files that the configuration names had the same content, under whatever paths."""
@@ -113,11 +118,11 @@ class StoredRun:
             declaration = self.e.roles.get(key)
             if declaration and declaration.hashed is Hashed.IN_ORIGIN and role is not Role.FROM_THE_START:
                 stored_values[key] = self.settings.get(key)
-        return checkpoint.origin == origin(self.e, stored_values)
+        return checkpoint.origin == origin(self.run, stored_values)
 
     @cached_property
     def changed_files(self) -> list[str]:
-        return inputs.changed_files(self.e, self.record)
+        return inputs.changed_files(self.run, self.record)
 
     @cached_property
     def changed_code(self) -> list[str]:

@@ -20,7 +20,7 @@ from decentral.algorithms.schedule import Schedule
 from decentral.autotune.resolve import kept_parameters
 from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, FormatError, InputsChangedError
-from decentral.experiment import Experiment
+from decentral.experiment.named_run import NamedRun
 from decentral.preparation import inputs
 from decentral.preparation.prepare import Loaded, complete
 from decentral.roles import Role
@@ -112,10 +112,10 @@ class Choice:
     `has_result` says that the run's folder has a result, which is outdated or lacks something.
     """
 
-    def __init__(self, e: Experiment, disks: Disks, request: Request, has_result: bool = False):
-        self.e, self.ranks, self.request, self.has_result = e, disks.ranks, request, has_result
+    def __init__(self, run: NamedRun, disks: Disks, request: Request, has_result: bool = False):
+        self.run, self.ranks, self.request, self.has_result = run, disks.ranks, request, has_result
         self.disks = disks
-        self.own = StoredRun(Path(), e)
+        self.own = StoredRun(Path(), run)
         self._open: list[Candidate] = []
         self._unaccepted: list[Candidate] = []
         self._reasons: dict[Path, str] = {}  # why another run is not continued
@@ -125,28 +125,30 @@ class Choice:
         self.ranks.share(self._list_candidates)
 
     def _list_candidates(self) -> None:
-        e, request = self.e, self.request
-        self.own = StoredRun(e.folder, e)
+        run, request = self.run, self.request
+        self.own = StoredRun(run.folder, run)
         record = self.own.record  # A newer format is refused even with --force.
         if request.force:
             return
         ended_on_fallback_data = record.status in DONE and not self.has_result
         if ended_on_fallback_data:
             return
-        if checkpoints(e.folder) and not request.resume and not self.has_result:
+        if checkpoints(run.folder) and not request.resume and not self.has_result:
             raise ConfigError(
-                f"{e.folder} was stopped before its end: continue with --resume, or start over with --force"
+                f"{run.folder} was stopped before its end: continue with --resume, or start over with --force"
             )
         folders = []
         if request.continues_others:
-            folders = [path.parent for path in Path(e.out).glob(f"{escape(e.name)}-????????/checkpoint")]
+            folders = [
+                path.parent for path in run.folder.parent.glob(f"{escape(run.experiment.name)}-????????/checkpoint")
+            ]
         if not request.resume:  # Then only a stopped run is worth a warning.
             folders = [folder for folder in folders if not (folder / "final.npz").exists()]
-        if checkpoints(e.folder):
+        if checkpoints(run.folder):
             self._add(self.own)
-        for folder in sorted(set(folders) - {e.folder}):
+        for folder in sorted(set(folders) - {run.folder}):
             with suppress(FormatError):
-                self._add(StoredRun(folder, e))
+                self._add(StoredRun(folder, run))
         self._open.sort(key=Candidate.order)
 
     def _add(self, stored: StoredRun) -> None:
@@ -161,7 +163,7 @@ class Choice:
             return
         for path in checkpoints(stored.folder):
             try:
-                checkpoint = Checkpoint.load(path, origin(self.e) if stored.is_own else None, check=False)
+                checkpoint = Checkpoint.load(path, origin(self.run) if stored.is_own else None, check=False)
             except ConfigError as error:
                 if isinstance(error, FormatError):
                     raise
@@ -178,7 +180,7 @@ class Choice:
             return False
         if other.keys(Role.FROM_THE_START) and not other.has_same_files(checkpoint):
             return False
-        if self.e.transport.on_loss == "stop" and any(loss.ranks for loss in checkpoint.lost):
+        if self.run.experiment.transport.on_loss == "stop" and any(loss.ranks for loss in checkpoint.lost):
             self._reject(other, 'it has lost ranks, and transport.on_loss is "stop"')
             return False
         return True
@@ -243,7 +245,7 @@ class Choice:
 
     def takes(self, start: Checkpoint, loaded: Loaded) -> bool:
         """Whether the run continues from the proposed checkpoint. If so, that learns of the changes. COLLECTIVE."""
-        resolved = loaded.resolved(kept_parameters(self.e, loaded.setup.method, start))
+        resolved = loaded.resolved(kept_parameters(self.run.experiment, loaded.setup.method, start))
         has_other_steps = False
         if self.ranks.share(lambda: self._open[0].needs_search(resolved)):
             has_other_steps = complete(loaded, restart=start.restart).parameters != start.parameters
@@ -264,7 +266,7 @@ class Choice:
 
     def _judge(self, candidate: Candidate, loaded: Loaded, resolved: ResolvedRun, verify: Verify) -> dict[str, Any]:
         stored, checkpoint = candidate.stored, candidate.checkpoint
-        candidate.changes += inputs.changed_in_setup(self.e, loaded.setup, stored.record)
+        candidate.changes += inputs.changed_in_setup(self.run.experiment, loaded.setup, stored.record)
         if not candidate.changes and not np.array_equal(checkpoint.sizes, loaded.sizes) and not loaded.setup.data:
             candidate.changes.append("the lengths of the Datasets")
         changes = _all_changes(candidate)
@@ -301,7 +303,7 @@ class Choice:
 
     def _explain_new_start(self) -> None:
         """Say why the run starts at round 0. Raise ConfigError if that would give up a stopped run."""
-        e, request = self.e, self.request
+        run, request = self.run, self.request
         if request.force:
             return
         if self._lacks_parts:
@@ -310,7 +312,9 @@ class Choice:
                 "the same folder of another host, or start at round 0 with --force"
             )
         if self._faults:
-            raise ConfigError(f"{self._faults[0]}, so there is nothing to resume from. {kept(e.folder / 'checkpoint')}")
+            raise ConfigError(
+                f"{self._faults[0]}, so there is nothing to resume from. {kept(run.folder / 'checkpoint')}"
+            )
         stopped = [one for one in self._unaccepted if one.stored.record.status in ("interrupted", "failed")]
         repaired = [one for one in stopped if one.is_repair]
         if repaired and request.resume and not self.own.record:
@@ -321,7 +325,7 @@ class Choice:
             stored = stopped[0].stored
             log.warning(
                 f"{stored.in_words(stopped[0].changes)} changed since {stored.folder} ran, so it is not continued: "
-                f"starting at round 0. To {ACCEPT}, stop this run and remove {e.folder}"
+                f"starting at round 0. To {ACCEPT}, stop this run and remove {run.folder}"
             )
         elif self._reasons and request.resume:
             folder = min(self._reasons, key=lambda other: self._other_keys.get(other, 0))
@@ -329,9 +333,9 @@ class Choice:
             say = log.warning if request.accept_changes else log.info
             say(f"{folder} is not continued, because {why}: starting at round 0")
         elif request.resume:
-            log.info(f"nothing to resume in {e.folder}: starting at round 0")
+            log.info(f"nothing to resume in {run.folder}: starting at round 0")
         elif self.own.record.status in ("running", "interrupted"):
-            log.info(f"{e.folder} was stopped before its first checkpoint: starting over")
+            log.info(f"{run.folder} was stopped before its first checkpoint: starting over")
 
 
 def _refusal(candidate: Candidate) -> InputsChangedError:
@@ -403,24 +407,24 @@ def next_restart(record: RunRecord) -> int:
     return last.restart + bool(has_failed)
 
 
-def set_aside(e: Experiment, start: Checkpoint | None, verify: Verify = intact) -> list[str]:
+def set_aside(run: NamedRun, start: Checkpoint | None, verify: Verify = intact) -> list[str]:
     """Move the files that this run does not supersede to FOLDER/unused/, where no run deletes them. Raises OSError.
 
     These are the checkpoints that cannot be loaded, and at a start from round 0 also those of other versions. If a run
     continues in its own folder despite changes, they are its models too. Return the stems of those checkpoints.
     """
     stems = []
-    for path in checkpoints(e.folder):
+    for path in checkpoints(run.folder):
         if start is not None and path == start.path:
             continue
         with suppress(ConfigError):
-            found = Checkpoint.load(path, origin(e), check=False)
+            found = Checkpoint.load(path, origin(run), check=False)
             is_superseded = start is not None or not formats.other_version({"version": found.version})
             if is_superseded and _is_intact(found, verify):
                 continue
         stems.append(path.stem)
-        log.warning(f"{path} is not used by this run; it was moved to {set_aside_round(e.folder, path.stem)}")
-    set_aside_models(e.folder, start)
+        log.warning(f"{path} is not used by this run; it was moved to {set_aside_round(run.folder, path.stem)}")
+    set_aside_models(run.folder, start)
     return stems
 
 

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import IO, Any
 
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment
 from decentral.runner.resuming.checkpoint_choice import move_to_unused, set_aside_models, set_aside_round
 from decentral.runner.resuming.resume import move_outdated, take
 from decentral.state import Array
@@ -40,8 +39,7 @@ class Copies:
         overhead: Where rank 0 counts the bytes of the files that the copies receive.
     """
 
-    def __init__(self, e: Experiment, disks: Disks):
-        self.e = e
+    def __init__(self, disks: Disks):
         self.disks = disks
         self.ranks = disks.ranks
         self.folder = disks.folder
@@ -66,7 +64,7 @@ class Copies:
 
         def move() -> None:
             if read_run_record(self.folder).status in DONE:
-                move_outdated(self.e, self._lock, "the run is repeated")
+                move_outdated(self.folder, self._lock, "the run is repeated")
 
         self.change_each(move)
 

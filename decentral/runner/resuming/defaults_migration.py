@@ -8,7 +8,8 @@ from functools import partial
 
 from decentral import logs
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, meanings
+from decentral.experiment import meanings
+from decentral.experiment.named_run import NamedRun
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
 from decentral.releases import Former
@@ -19,36 +20,37 @@ from decentral.storage.records import DONE, read_run_record
 log = logs.Logger(__name__)
 
 
-def to_resume(e: Experiment, ranks: Ranks, accept_changes: bool = False) -> Experiment:
-    """Return `e`, or `e` with the defaults of an earlier release if only that has stored work to continue. COLLECTIVE."""
+def to_resume(run: NamedRun, ranks: Ranks, accept_changes: bool = False) -> NamedRun:
+    """Return the run, or that with the defaults of an earlier release if only that has stored work to continue. COLLECTIVE."""
+    e = run.experiment
 
     def candidates() -> list[list[str]]:
-        return [[former.name for former in formers] for formers in meanings.of_runs_to_resume(e, e.folder)]
+        return [[former.name for former in formers] for formers in meanings.of_runs_to_resume(e, run.folder)]
 
     for names in ranks.share(candidates):
         try:
             earlier = sites.agreed(meanings.as_meant(e, [Former[name] for name in names]), ranks)
         except ConfigError:  # That release refused these files, so it has stored no run on them.
             continue
-        if ranks.share(partial(_is_only_one_with_work, earlier, e, accept_changes)):
+        if ranks.share(partial(_is_only_one_with_work, earlier, run, accept_changes)):
             if ranks.rank == 0:
                 log.info("the stored run keeps the defaults with which it began. Without --resume, a new run starts")
             return earlier
-    return e
+    return run
 
 
-def _is_only_one_with_work(earlier: Experiment, e: Experiment, accept_changes: bool) -> bool:
-    if earlier.folder == e.folder and read_run_record(e.folder):
+def _is_only_one_with_work(earlier: NamedRun, run: NamedRun, accept_changes: bool) -> bool:
+    if earlier.folder == run.folder and read_run_record(run.folder):
         return True
-    return _has_work(earlier, accept_changes) and not _has_work(e, accept_changes)
+    return _has_work(earlier, accept_changes) and not _has_work(run, accept_changes)
 
 
-def _has_work(e: Experiment, accept_changes: bool) -> bool:
-    """Whether a folder has the result of `e`, or a checkpoint of it or of the same run with another length."""
-    if read_run_record(e.folder).status in DONE or checkpoints(e.folder):
+def _has_work(run: NamedRun, accept_changes: bool) -> bool:
+    """Whether a folder has the result of this run, or a checkpoint of it or of the same run with another length."""
+    if read_run_record(run.folder).status in DONE or checkpoints(run.folder):
         return True
-    for folder in meanings.namesakes(e):
-        stored = StoredRun(folder, e)
+    for folder in meanings.namesakes(run.experiment):
+        stored = StoredRun(folder, run)
         if not stored.settings or stored.is_other_run:
             continue
         for path in checkpoints(folder):

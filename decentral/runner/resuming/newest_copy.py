@@ -12,6 +12,7 @@ from typing import Any
 from decentral import logs
 from decentral.errors import ConfigError, InputsChangedError
 from decentral.experiment import Experiment
+from decentral.experiment.named_run import NamedRun
 from decentral.preparation import inputs
 from decentral.runner.resuming import survivors
 from decentral.runner.resuming.checkpoint_choice import ACCEPT, Request, move_to_unused, next_restart
@@ -53,7 +54,7 @@ class Inventory:
     sizes: dict[str, int] = field(default_factory=dict)
 
 
-def follow_newest(e: Experiment, disks: Disks, request: Request, recorder: Recorder) -> None:
+def follow_newest(run: NamedRun, disks: Disks, request: Request, recorder: Recorder) -> None:
     """Give rank 0's folder the newest complete checkpoint of any disk, or raise ConfigError. COLLECTIVE."""
     if disks.is_shared and not request.resume:
         return
@@ -72,8 +73,10 @@ def follow_newest(e: Experiment, disks: Disks, request: Request, recorder: Recor
         if not request.resume:
             refusal = ConfigError(f"{where}: continue with --resume, or start over with --force")
         elif missing := missing or _damaged(disks, chosen):
-            refusal = ConfigError(f"{where}, which {_lacks(e, disks, chosen, missing, every)}")
-        elif not request.accept_changes and (changed := _changed(e, disks, records[chosen.rank], records[0])):
+            refusal = ConfigError(f"{where}, which {_lacks(run, disks, chosen, missing, every)}")
+        elif not request.accept_changes and (
+            changed := _changed(run.experiment, disks, records[chosen.rank], records[0])
+        ):
             refusal = InputsChangedError(
                 f"{where}, and {changed} changed since: undo that, {ACCEPT}, or move that folder away"
             )
@@ -120,7 +123,7 @@ def _keep_other_work(folder: Path, records: list[RunRecord]) -> None:
             raise unwritable(folder, error) from None
 
 
-def _lacks(e: Experiment, disks: Disks, index: Index, missing: list[str], every: list[Inventory]) -> str:
+def _lacks(run: NamedRun, disks: Disks, index: Index, missing: list[str], every: list[Inventory]) -> str:
     """Say which parts a checkpoint lacks, and how to go on."""
     agents = dict(zip(index.parts, index.agents, strict=True))
     present: dict[str, tuple[str, list[int]]] = {}
@@ -129,12 +132,12 @@ def _lacks(e: Experiment, disks: Disks, index: Index, missing: list[str], every:
             if part not in missing and f"checkpoint/{part}" in inventory.sizes:
                 present.setdefault(part, (host, agents[part]))
     record = RunRecord.of(every[index.rank].record)
-    absent = sorted({*e.gone, *record.lost_agents, *(agent for part in missing for agent in agents[part])})
+    absent = sorted({*run.experiment.gone, *record.lost_agents, *(agent for part in missing for agent in agents[part])})
     parts = ", ".join(f"{part} of host {index.parts[part]}" for part in missing)
     return (
         f"needs {parts} (missing or damaged on the hosts of this job). Nothing was deleted: bring back that host with "
         "its latest folder, copy these files into checkpoint/ on another host, or start at round 0 with --force"
-    ) + survivors.commands(e, record, index.round, list(present.values()), absent)
+    ) + survivors.commands(run, record, index.round, list(present.values()), absent)
 
 
 def _inventory(disks: Disks) -> Inventory:

@@ -11,7 +11,7 @@ import numpy as np
 from decentral import logs
 from decentral.algorithms.run_length import ResolvedRun, RowRounds
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment
+from decentral.experiment import RecordTable
 from decentral.loop import Setup
 from decentral.metrics.names import COMPRESSION_ERROR
 from decentral.metrics.rows import Metrics
@@ -49,7 +49,7 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
 
     `changed_at` is the round of the last accepted change, or 0. The rows before it end no run.
     """
-    e, record = stored.e, stored.record
+    e, record = stored.run.experiment, stored.record
     last = checkpoint.round
     if e.record.best and not stored.is_own:
         last = max(last, best_facts(checkpoint.best_model()).get("round", 0))
@@ -114,9 +114,9 @@ class Past:
     changes: list[AcceptedChange] = field(default_factory=list)
 
 
-def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start: Checkpoint | None) -> Past:
+def take_over(record: RecordTable, setup: Setup, metrics: Metrics, ranks: Ranks, start: Checkpoint | None) -> Past:
     """Read the past of an attempt. After accepted changes, evaluate again what later rows compete with. COLLECTIVE."""
-    past = Past(Best(e.record.best, e.record.best in metrics.maximized, e.record.early_stopping))
+    past = Past(Best(record.best, record.best in metrics.maximized, record.early_stopping))
     if start is None:
         return past
     past.changes = [change.copy() for change in start.changes]
@@ -126,7 +126,7 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
         if not start.kinds:  # unless agents were lost in it.
             last += 1
         past.rows = list(stored_rows(start, last, setup.resolved.row_rounds).values())
-        if e.record.best:
+        if record.best:
             past.best_model = _best_model(start)
         return next(iter(past.rows), {})
 
@@ -134,7 +134,7 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
     if past.changes and past.first_row.get("round") == 0:
         again = metrics.of_model(metrics.shared.mean_model(setup.start))
         past.first_row = past.first_row | {name: again[name] for name in again if name in past.first_row}
-    if start.has_just_changed and e.record.best:
+    if start.has_just_changed and record.best:
         _evaluate_best_again(past, start, metrics, ranks)
     past.best = Best(**ranks.share(lambda: vars(_followed(past))))
     if COMPRESSION_ERROR in metrics.names:  # The state of a checkpoint does not show it.

@@ -2,14 +2,14 @@
 
 import shutil
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from decentral import logs
 from decentral._version import __version__
 from decentral.errors import ConfigError
-from decentral.experiment.schema import Experiment, with_essence
+from decentral.experiment.named_run import NamedRun
+from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.resuming.resume import changed_since, done, doubt_about, move_away, move_outdated, take
 from decentral.storage.folder import LOCK, Lock, now, sync
@@ -21,70 +21,71 @@ from decentral.storage.run_record import RunRecord
 log = logs.Logger(__name__)
 
 
-def replacement(e: Experiment) -> Experiment:
-    """Return the experiment that runs in `replacement_folder`."""
-    return with_essence(replace(e, out=str(Path(e.out, REPLACING))), e.essence)
+def replacement(run: NamedRun) -> NamedRun:
+    """Return the run in its `replacement_folder`."""
+    return replace(run, out=run.folder.parent / REPLACING)
 
 
-def folder_in_use(e: Experiment) -> Path:
+def folder_in_use(folder: Path) -> Path:
     """Return the folder that tells how a run is going: that of a replacement, if there is one."""
-    new = replacement_folder(e.folder)
-    return new if (new / "run.json").exists() else e.folder
+    new = replacement_folder(folder)
+    return new if (new / "run.json").exists() else folder
 
 
-def complete_replacement(e: Experiment) -> None:
+def complete_replacement(folder: Path) -> None:
     """Move the stored result into `OUTDATED`, and a replacement that has ended into its place. Raises ConfigError."""
-    new = replacement_folder(e.folder)
+    new = replacement_folder(folder)
     if read_run_record(new).status not in DONE:  # This disk has had its turn before a kill.
         return
     try:
-        if (e.folder / "run.json").exists():
-            log.info(f"the earlier result is now in {move_away(e.folder)}")
-        elif e.folder.exists():  # A kill has come between the two moves, and only the lock is left.
-            (e.folder / LOCK).unlink(missing_ok=True)
-        new.rename(e.folder)
+        if (folder / "run.json").exists():
+            log.info(f"the earlier result is now in {move_away(folder)}")
+        elif folder.exists():  # A kill has come between the two moves, and only the lock is left.
+            (folder / LOCK).unlink(missing_ok=True)
+        new.rename(folder)
     except OSError as error:
-        raise ConfigError(f"the new result is in {new}, and cannot be moved to {e.folder}: {error}") from None
+        raise ConfigError(f"the new result is in {new}, and cannot be moved to {folder}: {error}") from None
     with suppress(OSError):
-        sync(e.folder.parent)
+        sync(folder.parent)
         new.parent.rmdir()
 
 
-def set_aside_if_outdated(e: Experiment, resume: bool) -> str:
+def set_aside_if_outdated(run: NamedRun, resume: bool) -> str:
     """Prepare a study to repeat stored work, and return the reason, or "".
 
     The work moves into `OUTDATED`, but a result of another version only gets the record of a replacement that has begun.
     """
-    new = replacement_folder(e.folder)
+    e = run.experiment
+    new = replacement_folder(run.folder)
     if read_run_record(new).refused:  # Nothing was computed, so --resume may keep the result.
         shutil.rmtree(new, ignore_errors=True)
-    record = read_run_record(e.folder)
+    record = read_run_record(run.folder)
     why = ""
     if record and not resume:
         why = doubt_about(e, record)
-    if not why and done(e) and (what := changed_since(e, record, Ranks())):
+    if not why and done(run) and (what := changed_since(e, record, Ranks())):
         why = f"{what} changed since the stored run"
     if not why or read_run_record(new):
         return why
-    lock = Lock(e.folder)
+    lock = Lock(run.folder)
     try:
         take(lock)
-        if read_run_record(e.folder) != record:  # Another process was first.
+        if read_run_record(run.folder) != record:  # Another process was first.
             return why
         if record.other_version and record.status in DONE:
             Recorder(new).note(e.toml(), _identity(e), RunRecord(status="interrupted"))
         else:
-            move_outdated(e, lock, why)
+            move_outdated(run.folder, lock, why)
     finally:
         lock.release()
     return why
 
 
-def record_failure(e: Experiment, why: str, refused: bool = False) -> None:
+def record_failure(run: NamedRun, why: str, refused: bool = False) -> None:
     """Record that a run of a study has failed outside its rounds, unless another process holds its lock."""
     with suppress(ConfigError):
         ending = RunRecord(status="failed", why=why, refused=refused, end=now())
-        Recorder(folder_in_use(e)).note(e.toml(), _identity(e), ending)
+        Recorder(folder_in_use(run.folder)).note(run.experiment.toml(), _identity(run.experiment), ending)
 
 
 def _identity(e: Experiment) -> RunRecord:

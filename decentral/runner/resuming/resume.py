@@ -9,6 +9,7 @@ from typing import Any
 
 from decentral import logs
 from decentral.errors import ConfigError, FolderError, Notice, Topic, several
+from decentral.experiment.named_run import NamedRun
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
@@ -47,11 +48,12 @@ class Outdated:
     is_of_other_version: bool = False
 
 
-def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> Outcome | Outdated:
+def stored_result(run: NamedRun, ranks: Ranks, lock: Lock, request: Request) -> Outcome | Outdated:
     """Return the stored result if it can be reused. Otherwise rank 0 holds the lock afterwards. COLLECTIVE."""
+    e = run.experiment
     stored = RunRecord()
     if not request.force:
-        stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
+        stored = upgrade(ranks.share(lambda: _ended(run).content), run.folder)
     doubt = ""
     if stored and not request.resume:
         doubt = doubt_about(e, stored) or _doubt_about_sites(stored, ranks)
@@ -61,32 +63,32 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
         if e.record.tensorboard:
             events.import_writer()
         if stored and not outdated:  # Any other run writes its label, unless it is refused.
-            relabel(e)
+            relabel(run)
         if request.force and request.resume:
             log.warning("--force overrides --resume: the run starts at round 0")
         if outdated or not stored:
             take(lock)
-            record = RunRecord() if request.force else done(e)
+            record = RunRecord() if request.force else done(run)
             if not record or record == stored:  # Otherwise another process has held the lock, and finished.
                 return {}
             lock.release()
             return {"finished_meanwhile": True}
-        _warn_if_outdated(e, stored, ranks)
-        _add_missing_events(e, stored)
-        return {"record": stored.content, "row": read_last(e.folder / "trace.csv")}
+        _warn_if_outdated(run, stored, ranks)
+        _add_missing_events(run, stored)
+        return {"record": stored.content, "row": read_last(run.folder / "trace.csv")}
 
     plan = ranks.share(decide)
     if plan.get("finished_meanwhile"):  # The other process may have had other inputs.
-        return stored_result(e, ranks, lock, request)
-    record = upgrade(plan.get("record", {}), e.folder)
+        return stored_result(run, ranks, lock, request)
+    record = upgrade(plan.get("record", {}), run.folder)
     if not record:
         if not outdated:
             return Outdated()
         return Outdated(outdated, bool(doubt or e.kind.unverifiable(e)), bool(stored.other_version))
-    x = ranks.together(lambda: _models(e, record) if ranks.rank == 0 else None)
+    x = ranks.together(lambda: _models(run, record) if ranks.rank == 0 else None)
     if e.record.final == "mean":
         record.final = "mean"
-    return Outcome(e.folder, record.status, record.why, record.rounds_run, plan["row"], x, record.content, again=True)
+    return Outcome(run.folder, record.status, record.why, record.rounds_run, plan["row"], x, record.content, again=True)
 
 
 def _why_outdated(e: Experiment, stored: RunRecord, ranks: Ranks) -> str:
@@ -98,19 +100,19 @@ def _why_outdated(e: Experiment, stored: RunRecord, ranks: Ranks) -> str:
     return ""
 
 
-def _models(e: Experiment, record: RunRecord) -> Any:
+def _models(run: NamedRun, record: RunRecord) -> Any:
     """Return the value for `Outcome.x` of a stored run."""
-    path = e.folder / "final.npz"
-    if e.record.final == "agents" or record.final == "mean" or not path.exists():
-        return final.stored_models(e.folder)
+    path = run.folder / "final.npz"
+    if run.experiment.record.final == "agents" or record.final == "mean" or not path.exists():
+        return final.stored_models(run.folder)
     return read_with_mean(path)["x"].astype(next(final_rows(path, "x")).dtype)
 
 
-def earlier_restarts(e: Experiment) -> tuple[int, list[dict[str, Any]]]:
+def earlier_restarts(run: NamedRun) -> tuple[int, list[dict[str, Any]]]:
     """Return the number and the history of the restarts of a run that was stopped without a usable checkpoint."""
-    record = read_run_record(e.folder)
+    record = read_run_record(run.folder)
     restart = next_restart(record)
-    if not restart or record.other_version or inputs.changed_code(e, record):
+    if not restart or record.other_version or inputs.changed_code(run.experiment, record):
         return 0, []
     return restart, [entry.content for entry in record.attempts if entry.restart < restart]
 
@@ -158,9 +160,9 @@ def changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
     return inputs.changed(e, record, ranks)
 
 
-def move_outdated(e: Experiment, lock: Lock, why: str) -> None:
+def move_outdated(folder: Path, lock: Lock, why: str) -> None:
     """Move the run's locked folder into `OUTDATED`, and lock a new one."""
-    move_to_outdated(e.folder, why)
+    move_to_outdated(folder, why)
     take(lock)
 
 
@@ -185,10 +187,10 @@ def free_place(folder: Path) -> Path:
     return place / next(str(n) for n in count(1) if not (place / str(n)).exists())
 
 
-def done(e: Experiment) -> RunRecord:
+def done(run: NamedRun) -> RunRecord:
     """The record of a run that has ended, would end in the same way again, and has the wanted models; else an empty one."""
-    record = _ended(e)
-    if record and _lacks_models(e, record):
+    record = _ended(run)
+    if record and _lacks_models(run.experiment, record):
         return RunRecord()
     return record
 
@@ -197,37 +199,38 @@ def _lacks_models(e: Experiment, record: RunRecord) -> bool:
     return record.final == "mean" and e.record.final == "agents"
 
 
-def _ended(e: Experiment) -> RunRecord:
-    record = read_run_record(e.folder)
+def _ended(run: NamedRun) -> RunRecord:
+    record = read_run_record(run.folder)
     if record.status not in DONE:
         return RunRecord()
     # If a fallback replaced the data set, the real one may be available now.
-    if e.data.get("name") not in (None, record.data.name):
+    if run.experiment.data_keys.name not in ("", record.data.name):
         return RunRecord()
     try:
-        read(e.folder / "config.toml")
-        last = read_last(e.folder / "trace.csv").get("round", -1)
+        read(run.folder / "config.toml")
+        last = read_last(run.folder / "trace.csv").get("round", -1)
     except ConfigError, ValueError, OSError:
         return RunRecord()
     return record if record.status == "diverged" or last >= record.rounds_run else RunRecord()
 
 
-def _add_missing_events(e: Experiment, record: RunRecord) -> None:
+def _add_missing_events(run: NamedRun, record: RunRecord) -> None:
     """Write the events of a stored run that was computed without record.tensorboard."""
-    if not e.record.tensorboard:
+    if not run.experiment.record.tensorboard:
         return
-    if not (e.folder / events.FOLDER).exists() or not read_settings(e.folder).get("record.tensorboard"):
+    if not (run.folder / events.FOLDER).exists() or not read_settings(run.folder).get("record.tensorboard"):
         try:
-            events.Events(e.folder, read_rows(e.folder / "trace.csv", record.rounds_run)).close()
+            events.Events(run.folder, read_rows(run.folder / "trace.csv", record.rounds_run)).close()
         except OSError as error:
-            log.warning(str(unwritable(e.folder, error)))
+            log.warning(str(unwritable(run.folder, error)))
 
 
-def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
+def _warn_if_outdated(run: NamedRun, record: RunRecord, ranks: Ranks) -> None:
+    e = run.experiment
     if notice := record.change_notice:
         log.warning(f"{notice} of this stored run: {RERUN}")
     if not e.record.adaptive and record.status != "diverged":
-        rows = len(read_trace(e.folder / "trace.csv")["round"])
+        rows = len(read_trace(run.folder / "trace.csv")["round"])
         every = e.record.every or record.every
         if every and rows <= record.rounds_run // every:
             log.warning(f"the stored trace has fewer rows than record.every = {every} gives: {RERUN}")
@@ -235,11 +238,11 @@ def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
         log.warning(f"{doubt}. If they changed, {RERUN}")
     if died := [agent for loss in record.lost if loss.ranks for agent in loss.agents]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
-    if record.has_models and not (e.folder / "final.npz").exists():
-        log.warning(f"{e.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
+    if record.has_models and not (run.folder / "final.npz").exists():
+        log.warning(f"{run.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
     if other := record.other_version:
         log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")
-        if "group" in e.data and Former.FIRST_READERS.holds_in(record.version):
+        if e.data_keys.has_group and Former.FIRST_READERS.holds_in(record.version):
             log.warning(
                 "that version did not match data.group to the names of nodes, so a node may have been trained on the rows of another"
             )

@@ -11,8 +11,8 @@ import numpy as np
 from decentral import logs
 from decentral._version import __version__
 from decentral.errors import ConfigError, DivergedError
+from decentral.experiment import Experiment
 from decentral.experiment.schema import RecordTable
-from decentral.experiment.spacing import log_spacing
 from decentral.loop import Setup, rounds
 from decentral.metrics import of_state
 from decentral.metrics.mean_model import Travel
@@ -111,7 +111,6 @@ class Attempt:
     """An attempt on one rank.
 
     Attributes:
-        experiment: The configuration of the remaining agents.
         k: The number of completed rounds.
         state: The method's state after these rounds. Until `_settle`, only its models and its memory are up to date.
         x: The final models of this rank's agents, once the attempt has finished or reached its target.
@@ -122,7 +121,7 @@ class Attempt:
         self.hood = setup.hood
         self.judge = judge
         self.course = judge.course
-        self.experiment = experiment = judge.experiment
+        self.settings = settings = judge.settings
         self.ledger = ledger = judge.ledger
         self.ranks = ledger.ranks
         self.metrics = ledger.metrics
@@ -132,7 +131,7 @@ class Attempt:
         start = ledger.start
 
         self.end = ledger.end
-        self.until = min([self.end, *(fault.round for fault in experiment.faults if fault.round)])
+        self.until = min([self.end, *(fault.round for fault in settings.faults if fault.round)])
         self.k = 0
         self.seconds = 0.0
         if start:
@@ -142,12 +141,11 @@ class Attempt:
         self.x: Array | None = None
         self.first_row: Row = ledger.past.first_row
         self.last_row: Row = {}
-        log_every = log_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
-        self.training = TrainingLog(setup, self.ranks, log_every)
+        self.training = TrainingLog(setup, self.ranks, settings.log_every)
 
         self.clock: Clock | None = None
         if self.hood.meter is not None:
-            self.clock = Clock(experiment, setup, self.ranks)
+            self.clock = Clock(settings, setup, self.ranks)
             if start:
                 self.clock.restore(start)
         self._times: dict[float, float] = {}  # the time of the clock in each pending row, by round
@@ -156,7 +154,7 @@ class Attempt:
         self._last_beat = Moment(self.k, self.seconds)
         self._next_beat = self.k + 1
         self._awaited = self.k  # the last round that the device is known to have finished
-        self._stragglers = Patience(experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
+        self._stragglers = Patience(settings.transport.patience, self.ranks.rank, self.ranks.size, self.k)
         self._later_rows: list[Row] = []
         self._final_index: int | None = None  # of the row that has ended the attempt, in the last flush
         self._first_peak = 0.0  # the largest entry of the starting points
@@ -196,7 +194,7 @@ class Attempt:
 
     def _rounds(self) -> Ending | None:
         """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
-        every = self.experiment.record.checkpoint
+        every = self.settings.record.checkpoint
         states = rounds(self.setup, self.until, self.ledger.start, complete=False)
         self.k, self.state = next(states)
         self.training.begin(self.k, self.ledger.start)
@@ -313,7 +311,7 @@ class Attempt:
         if not snapshots.pending:
             return False
         next_row = self.ledger.row_rounds.after(self.k)
-        is_past_batches = self.experiment.has_auto_rounds or self.k >= self.ledger.row_rounds.whole_until
+        is_past_batches = self.settings.has_auto_rounds or self.k >= self.ledger.row_rounds.whole_until
         if self.ledger.row_rounds.thins_out and is_past_batches:
             if not self.judge.checks.may_wait(self.k):
                 return True
@@ -346,13 +344,13 @@ class Attempt:
 
     def _check_lacking_metrics(self) -> None:
         """Warn of each metric that cannot be recorded. Raise ConfigError if the result would depend on it."""
-        e = self.experiment
+        settings = self.settings
         lacking = self.metrics.lacking(self.state)
-        if set(RecordTable().metrics) <= set(e.record.metrics) and e.record.best != "gap":
+        if set(RecordTable().metrics) <= set(settings.record.metrics) and settings.record.best != "gap":
             lacking.pop("gap", None)  # It is a default, which applies where it can.
         for name, reason in lacking.items():
             text = f'this run of {self.setup.method.label} has no metric "{name}": {reason}'
-            if name in e.target or name == e.record.best:
+            if name in settings.target or name == settings.record.best:
                 raise ConfigError(text)
             log.warning(text)
             self.ledger.warnings.append(text)
@@ -368,7 +366,7 @@ class Attempt:
         began = time.perf_counter()
         self._save(keep=2)
         ended = time.perf_counter()
-        if not self.experiment.record.checkpoint:
+        if not self.settings.record.checkpoint:
             self._save_at = ended + max(CHECKPOINT_INTERVAL, (ended - began) / CHECKPOINT_SHARE)
 
     def _own_news(self) -> News:
@@ -565,7 +563,7 @@ class Attempt:
     def _interrupted(self, number: int) -> Ending:
         return Ending(Reason.INTERRUPTED, self.k, f"stopped by {signal.Signals(number).name} after round {self.k}")
 
-    def remains(self) -> Left:
+    def remains(self, remaining: Experiment) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""
         setup, hood, start = self.setup, self.hood, self.ledger.start
         models = setup.start
@@ -589,7 +587,7 @@ class Attempt:
             down_bytes=hood.down_bytes,
         )
         return Left(
-            experiment=self.experiment,
+            experiment=remaining,
             ids=setup.graph.ids,
             placement=hood.placement,
             start=models,

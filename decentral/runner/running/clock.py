@@ -7,9 +7,9 @@ takes t_c per vector, and nothing overlaps.
 import numpy as np
 
 from decentral.algorithms.cohorts import vector_price
-from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation.settings import Settings
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.timing.cost import RoundCost, price
@@ -20,15 +20,15 @@ from decentral.timing.timeline import Pace, Timeline
 class Clock:
     """The times of all agents. Every rank computes them from the same integer counts, and so gets the same bits."""
 
-    def __init__(self, e: Experiment, setup: Setup, ranks: Ranks) -> None:
+    def __init__(self, settings: Settings, setup: Setup, ranks: Ranks) -> None:
         self.setup = setup
-        self.table = e.time
-        self.rates = Rates.read(e, setup.graph, ranks)
+        self.table = settings.time
+        self.rates = Rates.read(settings.time, settings.gone, setup.graph, ranks)
         pace = Pace()
-        if e.time.has_links:
+        if settings.time.has_links:
             pace = Pace.of(setup.method)
         self.timeline = Timeline(setup.graph, pace, self.rates.links)
-        self._vector_price = vector_price(setup.method, e.time.t_c, e.time.t_server)
+        self._vector_price = vector_price(setup.method, settings.time.t_c, settings.time.t_server)
         self._evaluations = np.zeros(setup.hood.n, np.int64)
         self._vectors = 0
 

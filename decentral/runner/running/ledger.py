@@ -3,17 +3,14 @@
 import math
 from array import array
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
-from decentral import logs
-from decentral.experiment.schema import Experiment
-from decentral.experiment.spacing import row_spacing
 from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation.settings import Settings
 from decentral.runner.judging.coefficient_error import Overtime
 from decentral.runner.outcome import spent_rounds
 from decentral.runner.resuming.past import take_over
@@ -22,8 +19,6 @@ from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import COLUMNS, Row
 from decentral.storage.run_record import AttemptEntry, RunRecord
 from decentral.transport.overhead import PURPOSES, Overhead
-
-log = logs.Logger(__name__)
 
 
 class Traffic(NamedTuple):
@@ -65,7 +60,6 @@ class Ledger:
     """The account of one attempt on one rank. Creating it is COLLECTIVE.
 
     Attributes:
-        experiment: The configuration of the run, with all its agents.
         start: The checkpoint that the attempt continues from.
         attempts: The entries of run.json for the earlier attempts and, last, for this one.
         end: The last round that the attempt may make.
@@ -80,33 +74,28 @@ class Ledger:
 
     def __init__(
         self,
-        experiment: Experiment,
+        settings: Settings,
         setup: Setup,
         metrics: Metrics,
         ranks: Ranks,
         start: Checkpoint | None,
         attempts: list[AttemptEntry],
     ):
-        self.experiment = experiment
+        self.settings = settings
         self.setup = setup
         self.metrics = metrics
         self.ranks = ranks
         self.start = start
         self.attempts = attempts
-        every = row_spacing(
-            experiment, setup.resolved, setup.method, setup.problem.d, setup.weights, metrics.other_bytes()
-        )
-        self.row_rounds = replace(setup.resolved.row_rounds, every=every)
-        if every > setup.resolved.every:
-            log.info(f"metrics every {every} rounds, to save traffic: record.every sets another interval")
+        self.row_rounds = settings.row_rounds
         self.end = setup.first + setup.resolved.rounds
-        if experiment.max_rounds:
-            self.end = experiment.max_rounds - spent_rounds(attempts[:-1])
+        if settings.max_rounds:
+            self.end = settings.max_rounds - spent_rounds(attempts[:-1])
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
-        self.overtime = Overtime.of(start, experiment)
+        self.overtime = Overtime.of(start, settings)
         self.has_accurate_coefficients = False
         self.record = RunRecord()
-        self.past = take_over(experiment, setup, metrics, ranks, start)
+        self.past = take_over(settings.record, setup, metrics, ranks, start)
         self.trace = Trace(metrics.names)
         self.past.rows = self.trace.add(self.past.rows)
         self.best = self.past.best

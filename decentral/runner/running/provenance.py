@@ -15,14 +15,15 @@ from decentral.algorithms.family import lineage
 from decentral.algorithms.floors import floor_reason
 from decentral.errors import Advisory
 from decentral.estimators.site_batches import each_agent, has_site_batches
-from decentral.experiment import Experiment, marks
+from decentral.experiment import marks
+from decentral.experiment.digest import BENCHMARK
 from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
-from decentral.experiment.schema import BENCHMARK
 from decentral.graph import summary
 from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, version
-from decentral.preparation import inputs, objective
+from decentral.preparation import inputs
+from decentral.preparation.settings import Settings, describe_objective
 from decentral.runner.running import recipe
 from decentral.runner.running.ledger import Ledger
 from decentral.storage import formats
@@ -34,8 +35,8 @@ from decentral.timing.timeline import Pace
 
 def first_record(ledger: Ledger, hosts: list[str]) -> RunRecord:
     """Return `provenance`, and what is known of the attempt before its first round."""
-    e, setup = ledger.experiment, ledger.setup
-    record = provenance(e, setup, ledger.ranks, hosts)
+    e, setup = ledger.settings.run.experiment, ledger.setup
+    record = provenance(ledger.settings, setup, ledger.ranks, hosts)
     record.lost = ledger.start.lost if ledger.start else []
     record.attempts = ledger.attempts
     record.retransmits = bool(e.network.retransmits(setup.method))
@@ -47,9 +48,10 @@ def first_record(ledger: Ledger, hosts: list[str]) -> RunRecord:
     return record
 
 
-def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> RunRecord:
+def provenance(settings: Settings, setup: Setup, ranks: Ranks, hosts: list[str]) -> RunRecord:
     """Return the initial content of run.json. `hosts` names the machine of each rank."""
-    e, method, hood, estimator, facts = experiment, setup.method, setup.hood, setup.oracle.estimator, setup.facts
+    run, e = settings.run, settings.run.experiment
+    method, hood, estimator, facts = setup.method, setup.hood, setup.oracle.estimator, setup.facts
     graph, data = setup.graph, setup.data
     assert facts is not None and setup.placement is not None  # `decentral.setup` made it
     each = int(setup.problem.sizes.max())  # without data: 1, or 0 where there are no losses
@@ -61,7 +63,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     exact: bool | None = floor is None
     if exact and e.kind.is_task:  # Nothing has measured whether its loss is random.
         exact = None
-    owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(experiment.gone)
+    owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(e.gone)
     kind = kind_of(setup.problem)
     described = DataFacts.of(kind.data_entry(setup.problem) or {})
     if data:
@@ -103,12 +105,12 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     if "torch" in sys.modules:
         versions["torch"] = sys.modules["torch"].__version__
     problem = ProblemFacts(
-        name=e.problem["name"], d=setup.problem.d, L=_known(facts.L), mu=_known(facts.mu), f_star=setup.f_star,
+        name=settings.problem_keys.name, d=setup.problem.d, L=_known(facts.L), mu=_known(facts.mu), f_star=setup.f_star,
     )  # fmt: skip
     problem.content |= kind.problem_entries(setup.problem)
-    problem.description = objective.describe(e, setup)
+    problem.description = describe_objective(settings, has_data=data is not None)
     if e.objective != BENCHMARK:
-        problem.settled = objective.settled_keys(e, setup)
+        problem.settled = {key: default.value for key, default in settings.objective.items()}
     if data and data.dataset.y.ndim > 1:
         problem.target_shape = data.dataset.y.shape[1:]
     pace = Pace.of(method)
@@ -124,11 +126,11 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         freedoms.append("extrapolation")
         keys.append("anderson")
     is_predictable = floor is None and not setup.is_rough
-    plan = recipe.entries(e, setup.resolved)
+    plan = recipe.entries(settings.record, setup.resolved)
     return RunRecord(
-        format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=e.digest, files=e.files,
+        format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=run.digest, files=run.files,
         algorithm=method.name, lineage=lineage(method), uses_weights=uses_weights(method),
-        inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
+        inputs=inputs.of_setup(run, setup), label=label, origin=mark.origin,
         variant=", ".join(filter(None, [mark.variant, *_departures(setup)])), compressor_reading=mark.compressor_reading,
         freedoms=freedoms,
         open_freedoms=open_freedoms(e, method) if setup.expected is not None and estimator.name != "sgd" else [],
@@ -143,7 +145,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         exact=exact, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
         notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
         every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
-        schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(e, setup),
+        schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(settings, setup),
         expected_rounds=setup.choice.rounds_to_target if is_predictable else None,
         ten_digit_rounds=setup.expected if is_predictable else None,
         plan=setup.plan, varied=setup.choice.varied, search_failed=setup.search_failed,

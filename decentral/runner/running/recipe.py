@@ -11,27 +11,28 @@ from decentral.errors import counted
 from decentral.estimators import LOCAL
 from decentral.estimators.optimizers import scheduled
 from decentral.estimators.sampling import by_smoothness
-from decentral.experiment import Experiment
+from decentral.experiment import RecordTable
 from decentral.loop import Setup
+from decentral.preparation.settings import Settings
 from decentral.storage.run_record import Patience, RunRecord
 
 OWN_SCHEDULE = ("warm_up", "cosine", "decay")
 """The keys with which some methods and estimators change their step size. With 0 they do not."""
 
 
-def entries(e: Experiment, resolved: ResolvedRun) -> RunRecord:
+def entries(table: RecordTable, resolved: ResolvedRun) -> RunRecord:
     """Return the fields of run.json that the other functions read. Each is left out if it does not apply."""
     record = RunRecord(rounds_per_epoch=resolved.rounds_per_epoch or None)
     if not resolved.schedule.is_constant:
         record.schedule = to_builtins(resolved.schedule)
-    if rows := e.record.early_stopping:
-        record.early_stopping = Patience(metric=e.record.best, rows=rows, rounds=rows * resolved.every)
+    if rows := table.early_stopping:
+        record.early_stopping = Patience(metric=table.best, rows=rows, rounds=rows * resolved.every)
     return record
 
 
-def choice(e: Experiment, setup: Setup) -> str:
+def choice(settings: Settings, setup: Setup) -> str:
     """Describe the rounds and the rows of a run with rounds = "auto". For another run, return ""."""
-    if not e.has_auto_rounds:
+    if not settings.has_auto_rounds:
         return ""
     estimator = setup.oracle.estimator
     text = f"{counted(local_steps_of(setup.method), 'local step')} per round"

@@ -64,7 +64,7 @@ class Result:
 def add_models(result: Result, ledger: Ledger, x: Array | None, needs_mean: bool) -> None:
     """Bring the final models x (n, d) to rank 0, if the attempt has any. They may be on the device. COLLECTIVE."""
     setup = ledger.setup
-    keeps_only_mean = ledger.experiment.record.final == "mean"
+    keeps_only_mean = ledger.settings.record.final == "mean"
     if x is not None and (keeps_only_mean or needs_mean):
         result.mean = in_original_coordinates(ledger.metrics.shared.final_mean(x, result.ending.round), setup)
     ledger.metrics.shared.forget_mean()
@@ -102,7 +102,7 @@ def add_totals(result: Result, ledger: Ledger, x: Array | None, k: int, seconds:
     if x is not None and result.status in DONE:
         ledger.warnings += _warn_of_other_mean(x, ledger)
         if not (ledger.has_accurate_coefficients or ledger.overtime):
-            ledger.warnings += coefficient_error.warnings(ledger.experiment, setup, x)
+            ledger.warnings += coefficient_error.warnings(ledger.settings, setup, x)
     gradients = hood.collect("agents", setup.oracle.evaluations)
     traffic = ledger.traffic()
     if gradients is None:  # on all ranks but the first
@@ -149,7 +149,7 @@ def _warn_of_other_mean(x: Array, ledger: Ledger) -> list[str]:
     No metric shows that, because the loss is zero everywhere. The first few entries stand for a large model.
     """
     setup, hood = ledger.setup, ledger.setup.hood
-    if ledger.experiment.problem["name"] != "consensus" or ledger.experiment.gone:
+    if ledger.settings.problem_keys.name != "consensus" or (ledger.settings.gone and not setup.first):
         return []
     start = np.asarray(setup.start[:, :8], np.float64)
     moved = hood.sum((hood.take(x[:, :8]) - start).sum(axis=0)) / hood.graph.n_agents
@@ -164,13 +164,13 @@ def _warn_of_other_mean(x: Array, ledger: Ledger) -> list[str]:
 
 
 def _warnings(result: Result, ledger: Ledger, k: int, traffic: Traffic) -> Iterator[str]:
-    e = ledger.experiment
+    settings = ledger.settings
     if traffic.saturated:
         yield (
             f"{traffic.saturated} entries of messages were beyond the range of the quantizer and were clipped: if the error "
             "stopped shrinking, the scale decays too fast; give a scale_decay nearer to 1, a larger scale, or more bits"
         )
-    for fault in e.faults:
+    for fault in settings.faults:
         if fault.round >= k and result.ending.reason.status in ("finished", "target"):
             who = several("agent", fault.agents, "was", "were")
             yield f"the run ended before round {fault.round}, in which {who} to be lost according to [[faults]]"

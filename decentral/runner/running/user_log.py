@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from decentral import logs
-from decentral.experiment import Experiment
+from decentral.experiment.named_run import NamedRun
 from decentral.registry import own_function
 from decentral.runner.running.sink import Sink
 from decentral.storage.checkpoint import Checkpoint
@@ -80,9 +80,9 @@ class Tracker:
 class UserLog(Sink):
     """The function that `record.log` names, if any, during one run. Its failure does not end the run."""
 
-    def __init__(self, experiment: Experiment):
-        self._experiment = experiment
-        self._what = f'record.log = "{experiment.record.log}"'
+    def __init__(self, run: NamedRun):
+        self._run = run
+        self._what = f'record.log = "{run.experiment.record.log}"'
         self._tracker: Tracker | None = None
         self._rows: deque[Row | None] = deque()  # A row stays here until its call has returned. None ends the run.
         self._changed = threading.Condition()
@@ -96,8 +96,8 @@ class UserLog(Sink):
     def load(self) -> None:
         """Import the function, unless that is done. Raises ConfigError."""
         if self._tracker is None:
-            e = self._experiment
-            run = LoggedRun(e.folder.name, e.folder, deepcopy(dict(e.settings)))
+            e, folder = self._run.experiment, self._run.folder
+            run = LoggedRun(folder.name, folder, deepcopy(dict(e.by_key)))
             self._tracker = Tracker(own_function(e.record.log, self._what), run)
             threading.Thread(target=self._serve, name="record.log", daemon=True).start()
 
