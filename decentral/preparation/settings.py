@@ -42,6 +42,7 @@ class Settings:
 
     Attributes:
         run: The configuration as it was asked for, and its folder. Only the records of the run describe it.
+        problem_keys: Their `l2` is a number.
         objective: The values of the keys whose defaults depend on the data, by dotted key, each with its source.
         is_published_matrix: Whether a published run has data whose condition number may have been chosen.
         method: The method as it was configured. That of the `Setup` has values in place of "auto".
@@ -88,10 +89,13 @@ def settle(run: NamedRun, e: Experiment, setup: Setup, weighting: Default, work:
     """Return the settings of a complete set-up. `e` describes its agents, and `other_bytes` is that of `Metrics`."""
     method, _ = e.method()
     messages = replace(work.messages, other_bytes=other_bytes)
+    problem_keys = e.problem_keys
+    if setup.data is not None and setup.data.l2 is not None:
+        problem_keys = replace(problem_keys, l2=setup.data.l2)
     return Settings(
         run=run,
         kind=e.kind,
-        problem_keys=e.problem_keys,
+        problem_keys=problem_keys,
         objective=_objective(e, setup, weighting),
         has_own_data=e.has_own_data,
         has_free_intercept=own_data.has_free_intercept(e),

@@ -74,7 +74,7 @@ class Regrowth:
     def check(self, index: int, row: Row) -> Ending | None:
         course = self.course
         setup = course.setup
-        every = setup.resolved.every if course.age > setup.resolved.whole_until else 1
+        every = course.settings.length.every if course.age > course.settings.length.whole_until else 1
         if course.watched in WORST.values():
             every = max(every, course.metrics.worst_every)
         # With few rows in a span, all of them may lie where an oscillating error is low.
@@ -100,7 +100,7 @@ class Cycle:
         setup = course.setup
         if not course.begins_span or not _has_three_spans(course) or not course.is_unstable:
             return None
-        expected = setup.expected or setup.resolved.rounds / 4
+        expected = setup.expected or course.settings.length.rounds / 4
         is_late = course.age > expected or (setup.may_restart and course.has_settled)
         if not is_late or course.errors.ago(1).least <= _negligible(course):
             return None
@@ -146,7 +146,7 @@ class Rounding:
         assert setup.facts is not None
         if not _is_due(course) or course.trend is Trend.FALLS:
             return None
-        dtype = setup.resolved.dtype
+        dtype = course.settings.length.dtype
         squared_size = (setup.facts.L * self.norm(index)) ** 2 + course.errors.first
         if course.error > (ROUNDING * float(np.finfo(dtype).eps)) ** 2 * squared_size:
             return None
@@ -210,7 +210,7 @@ def _has_three_spans(course: Course) -> bool:
 
 def _negligible(course: Course) -> float:
     """Return an error so small that its changes are no reason to restart."""
-    eps = float(np.finfo(course.setup.resolved.dtype).eps)
+    eps = float(np.finfo(course.settings.length.dtype).eps)
     return max(eps * course.errors.first, 1e3 * eps**2)
 
 

@@ -98,7 +98,7 @@ class TargetChecks:
         if self._has_checks and self._can_screen() and not may_end_late:
             setup = course.setup
             kind = GapBound if self._metric in LOSSES else GradientBound
-            self._bound = kind(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound, SLACK)
+            self._bound = kind(self._gradient_at, setup.problem.d, course.settings.length.dtype, stored_bound, SLACK)
 
     def _can_screen(self) -> bool:
         if len(self.target) != 1 or self._metric not in SCREENED:

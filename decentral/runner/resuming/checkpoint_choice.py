@@ -139,9 +139,8 @@ class Choice:
             )
         folders = []
         if request.continues_others:
-            folders = [
-                path.parent for path in run.folder.parent.glob(f"{escape(run.experiment.name)}-????????/checkpoint")
-            ]
+            pattern = f"{escape(run.experiment.name)}-????????/checkpoint"
+            folders = [path.parent for path in run.folder.parent.glob(pattern)]
         if not request.resume:  # Then only a stopped run is worth a warning.
             folders = [folder for folder in folders if not (folder / "final.npz").exists()]
         if checkpoints(run.folder):

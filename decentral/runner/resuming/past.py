@@ -49,7 +49,7 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
 
     `changed_at` is the round of the last accepted change, or 0. The rows before it end no run.
     """
-    e, record = stored.run.experiment, stored.record
+    e, record = stored.e, stored.record
     last = checkpoint.round
     if e.record.best and not stored.is_own:
         last = max(last, best_facts(checkpoint.best_model()).get("round", 0))

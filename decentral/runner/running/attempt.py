@@ -166,7 +166,7 @@ class Attempt:
 
     def run(self) -> Ending:
         """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
-        self.watch.start(self.ledger.record.content, self.k, self.setup.first + self.setup.resolved.rounds)
+        self.watch.start(self.ledger.record.content, self.k, self.setup.first + self.settings.length.rounds)
         # A rank cannot leave a round alone, as its neighbors wait for its messages. It sends zeros until the next flush.
         self.hood.defer_errors = self.ranks.size > 1
         try:

@@ -88,7 +88,7 @@ class Ledger:
         self.start = start
         self.attempts = attempts
         self.row_rounds = settings.row_rounds
-        self.end = setup.first + setup.resolved.rounds
+        self.end = setup.first + settings.length.rounds
         if settings.max_rounds:
             self.end = settings.max_rounds - spent_rounds(attempts[:-1])
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})

@@ -126,7 +126,7 @@ def provenance(settings: Settings, setup: Setup, ranks: Ranks, hosts: list[str])
         freedoms.append("extrapolation")
         keys.append("anderson")
     is_predictable = floor is None and not setup.is_rough
-    plan = recipe.entries(settings.record, setup.resolved)
+    plan = recipe.entries(settings.record, settings.length)
     return RunRecord(
         format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=run.digest, files=run.files,
         algorithm=method.name, lineage=lineage(method), uses_weights=uses_weights(method),
@@ -143,8 +143,8 @@ def provenance(settings: Settings, setup: Setup, ranks: Ranks, hosts: list[str])
         parameters=e.algorithm | setup.parameters, cost=cost,
         sources={key: list(origin) for key, origin in setup.choice.origins.items()},
         exact=exact, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
-        notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
-        every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
+        notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=settings.length.rounds,
+        every=settings.length.every, dtype=settings.length.dtype, rounds_per_epoch=plan.rounds_per_epoch,
         schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(settings, setup),
         expected_rounds=setup.choice.rounds_to_target if is_predictable else None,
         ten_digit_rounds=setup.expected if is_predictable else None,

@@ -42,8 +42,8 @@ def choice(settings: Settings, setup: Setup) -> str:
         text += f" on batches of {estimator.batch}, drawn uniformly"
     elif estimator.name == "full":
         text += " on all samples"
-    if setup.resolved.thins_out:
-        text += f"; rows up to {setup.resolved.every} rounds or {LATE_SPACING:.0%} apart, with checks between"
+    if settings.length.thins_out:
+        text += f"; rows up to {settings.length.every} rounds or {LATE_SPACING:.0%} apart, with checks between"
     return text
 
 
