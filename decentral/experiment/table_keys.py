@@ -97,6 +97,10 @@ class MethodKeys:
     on_auto: frozenset[str]
     local_steps: int | str | None
     has_decay: bool
+    has_delay: bool
+    form: str
+    parts: int
+    exchanges_mean: bool
 
     @classmethod
     def of(cls, table: Mapping[str, Any]) -> MethodKeys:
@@ -108,4 +112,8 @@ class MethodKeys:
             on_auto=frozenset(key for key, value in flat(table).items() if value == "auto"),
             local_steps=table.get("local_steps"),
             has_decay=bool(table.get("decay")),
+            has_delay=bool(table.get("delay")),
+            form=table.get("form", ""),
+            parts=table.get("parts", 1),
+            exchanges_mean=table.get("exchange") == "mean",
         )

@@ -498,9 +498,9 @@ def _finished(folder: Path, final: dict[str, Array]) -> Experiment:
         raise ConfigError(
             f"{folder} has no final.npz, because its status is {record.status}: only a finished run can be pruned"
         )
-    if e.problem["name"] != "torch":
+    if e.problem_keys.name != "torch":
         raise ConfigError(
-            f'{folder} is a run of problem "{e.problem["name"]}": only a network can be pruned, and only one of problem.model'
+            f'{folder} is a run of problem "{e.problem_keys.name}": only a network can be pruned, and only one of problem.model'
         )
     plain = {
         "algorithm": {"name": "d-psgd", "step_size": 1.0, "estimator": {"name": "sgd", "batch": 2}},

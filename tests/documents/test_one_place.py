@@ -30,7 +30,12 @@ def test_only_the_table_of_releases_names_one():
 
 def test_only_the_package_experiment_reads_its_tables_by_strings():
     table = r"\b(e|experiment|base|chosen|tuned|other)\.(problem|data|algorithm)\b"
-    assert lines_matching(rf"{table}(\[|\.get\()|\" (not )?in (\w+\.)*{table}(?!\.)", ("experiment/", "torch/")) == []
+    assert (
+        lines_matching(
+            rf"{table}(\[|\.get\()|\" (not )?in (\w+\.)*{table}(?!\.)", ("experiment/", "torch/loop/choice/")
+        )
+        == []
+    )
 
 
 def test_the_rounds_and_their_judge_read_only_the_settings():

@@ -71,7 +71,7 @@ def choose_as(release: Release, options: Options, agents: int) -> Choice:
         former["mixing_step"] = 0.0
     if name == INNER and options.hooked:
         former["gains"] = "block"
-    if name == "lt-admm-cc" and choice.experiment.algorithm.get("form") == "A":
+    if name == "lt-admm-cc" and choice.experiment.method_keys.form == "A":
         former["edge_reference"] = "damped"
     choice.experiment.algorithm.update(options.not_given(former))
     return replace(choice, options=options, former_marks=release.marks)

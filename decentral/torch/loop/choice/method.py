@@ -31,17 +31,17 @@ class Choice:
 
     @property
     def method_name(self) -> str:
-        return str(self.experiment.algorithm["name"]).rpartition(":")[2]
+        return self.experiment.method_keys.name.rpartition(":")[2]
 
     @property
     def traits(self) -> Traits:
-        return traits_of(algorithms.load(self.experiment.algorithm["name"]))
+        return traits_of(algorithms.load(self.experiment.method_keys.name))
 
     @property
     def engine_kind(self) -> EngineKind:
         if not self.is_inside:
             return EngineKind.FLAT
-        if self.experiment.algorithm.get("exchange") == "mean":
+        if self.experiment.method_keys.exchanges_mean:
             return EngineKind.COMMON_MODEL
         return self.traits.engine
 
@@ -63,7 +63,7 @@ class Choice:
     @property
     def hides_parts(self) -> bool:
         """Return whether the training has parts that travel beside the gradients."""
-        return self.has_parts and bool(self.experiment.algorithm["delay"])
+        return self.has_parts and self.experiment.method_keys.has_delay
 
 
 def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choice:
@@ -94,7 +94,7 @@ def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choi
 
 def _refuse_unsupported(choice: Choice) -> None:
     options, e = choice.options, choice.experiment
-    if e.algorithm.get("compressor", {}).get("name") == "auto":
+    if "compressor.name" in e.method_keys.on_auto:
         raise ConfigError('join does not support compressor "auto": name a compressor, e.g. compressor="quantize"')
     if e.factors:
         raise ConfigError("algorithm.factors is for decentral.run: with join, give the values themselves")
@@ -136,7 +136,7 @@ def _check_patience(choice: Choice) -> None:
             f'patience = {e.transport.patience:g} needs the method "pairs" and an optimizer, but this training has '
             f'"{choice.method_name}": give algorithm="pairs", or leave patience out'
         )
-    if e.algorithm["delay"]:
+    if e.method_keys.has_delay:
         raise ConfigError("patience and delay exclude each other, because a delayed exchange must wait for its partner")
 
 

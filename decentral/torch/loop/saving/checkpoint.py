@@ -117,12 +117,12 @@ def _division(training: Training) -> list[int] | None:
     team = training.team
     if team.siblings.size == 1 or not issubclass(training.engine_type, GossipEngine):
         return None
-    return [team.siblings.size, team.experiment.algorithm.get("parts", 1)]
+    return [team.siblings.size, team.experiment.method_keys.parts]
 
 
 def _has_own_share(training: Training, state: dict[str, Any]) -> bool:
     """Return whether the engine's saved state covers this rank's share. Whole replicas cover any."""
-    if state.get("division") is None and training.team.experiment.algorithm.get("exchange") != "mean":
+    if state.get("division") is None and not training.team.experiment.method_keys.exchanges_mean:
         return True
     return state.get("division") == _division(training)
 
