@@ -31,6 +31,7 @@ from decentral.data.files import read_file
 from decentral.data.synthetic import synthetic
 from decentral.data.text import contexts
 from decentral.experiment.marks import MEANINGS, RECONSTRUCTED, SYMBOLS, UNPUBLISHED, default_variant, origin_of
+from decentral.experiment.schema import TOP_KEYS
 from decentral.graph.weights import RULES
 from decentral.study.grid import StudyTable
 
@@ -307,7 +308,7 @@ someone else's configuration."""
 def configuration() -> Iterator[str]:
     """Yield the paragraphs of configuration.md."""
     meanings = Meanings()
-    top = {key.name: key for key in fields(decentral.Experiment) if key.name != "objective"}
+    top = {key.name: key for key in fields(decentral.Experiment) if key.name in TOP_KEYS}
     yield from ["# Configuration", CONFIGURATION]
     tables = {name: top.pop(name).hint for name in ("graph", "record", "transport", "time", "network", "schedule")}
     fault = get_args(top.pop("faults").hint)[0]

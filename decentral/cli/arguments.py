@@ -7,6 +7,7 @@ import shlex
 from typing import NoReturn
 
 from decentral.errors import ConfigError, nearest, our_key, unknown
+from decentral.experiment.schema import TOP_KEYS
 
 
 def split_list(text: str) -> list[str]:
@@ -19,11 +20,10 @@ def _set_hint(message: str) -> str:
     flag = re.match(r"unrecognized arguments: --([\w.-]+)(?=[= ]|$)[= ]?(\S*)", message)
     if flag is None:
         return ""
-    from decentral.experiment import Experiment
     from decentral.experiment.parsing import homes
 
     key = our_key(flag[1]) or flag[1]
-    known = key.partition(".")[0] in {*Experiment.__struct_fields__, *homes({}, {})}
+    known = key.partition(".")[0] in {*TOP_KEYS, *homes({}, {})}
     override = shlex.quote(f"{key}={flag[2] or '...'}")
     return f": set configuration keys with --set {override}" if known else ""
 
