@@ -14,21 +14,19 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 import numpy as np
 
 from decentral.algorithms.compression_error import kept_share
+from decentral.algorithms.facts import Facts
 from decentral.algorithms.family import is_built_in, own_annotations
 from decentral.algorithms.search_range import SearchRange, parsed_range
-from decentral.compressors import Identity
+from decentral.compressors import Compressor, Identity
 from decentral.errors import ConfigError, unknown
+from decentral.estimators import Oracle
+from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import OptimizerRule
 from decentral.random import some_of
 from decentral.state import Agents, Array, Known
 
 if TYPE_CHECKING:
-    from decentral.algorithms.facts import Facts
-    from decentral.compressors import Compressor
-    from decentral.estimators import Oracle
-    from decentral.graph.weights import MixingMatrix
-
     Number = float
     Count = int
     Codec = Compressor
@@ -331,7 +329,7 @@ class Algorithm(Protocol):
 
 
 def with_defaults(method: Any) -> Any:
-    """Return the method. Pickles from before 0.20.0 call this for a class that did not derive from `Algorithm`."""
+    """Return the method. Old pickles call this for a class that did not derive from `Algorithm`."""
     return method
 
 

@@ -11,6 +11,7 @@ from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph, build_mixing
 from decentral.experiment.graphs import is_saved_object, topologies
+from decentral.experiment.named_run import NamedRun
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.meter import Meter
@@ -18,6 +19,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.networks.tensors import import_torch, share_with_torch
 from decentral.preparation import checks
+from decentral.releases import Former
 from decentral.timing.rates import Rates
 
 if TYPE_CHECKING:
@@ -85,19 +87,26 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
     if graph.order == "natural" and "order" not in e.graph.params and (matrix or e.faults) and not e.gone:
         log.warning(
             f"{'graph.weights' if matrix else 'faults'} refers to agents by number. The nodes of {graph.name} are numbered in "
-            'natural order, and version 0.1.0 sorted them as text: set graph.params.order = "natural" or "text"'
+            f"natural order, and version {Former.FIRST_READERS.release} sorted them as text: "
+            'set graph.params.order = "natural" or "text"'
         )
 
 
 def neighborhood(
-    e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, device: Device | None, dtype: str
+    e: Experiment,
+    ranks: Ranks,
+    graph: Graph,
+    weights: MixingMatrix,
+    device: Device | None,
+    dtype: str,
+    run: NamedRun | None = None,
 ) -> Neighborhood:
     """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE."""
     network = e.network
     meter = None
     if e.time.is_per_agent:
         _check_time(e)
-        Rates.read(e, graph, ranks)  # Refuse invalid attributes before the search for step sizes.
+        Rates.read(e.time, e.gone, graph, ranks)  # Refuse invalid attributes before the search for step sizes.
         meter = Meter(graph.n_arcs)
     if network.loss and network.retransmits(e.method()[0]):
         log.info("lost messages are sent again (network.retransmit), and bytes and modelled time count every attempt")
@@ -108,7 +117,7 @@ def neighborhood(
         weights = Unreliable(weights, network.loss, network.burst, network.sleep)
     placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
     checks.check_faults(e, graph, placement, ranks.size)
-    hood = ranks.neighborhood(graph, weights, placement, e, dtype)
+    hood = ranks.neighborhood(graph, weights, placement, e, dtype, run)
     hood.meter = meter
     if device is not None:
         hood.to_device(device)

@@ -1,16 +1,14 @@
 """How a run reads its data file and its graph file. One that an earlier release began keeps reading them as that did."""
 
-from copy import copy
 from dataclasses import dataclass
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from decentral import logs, problems
 from decentral._version import __version__
 from decentral.data.table_migration import LENIENT_READER, READER
-from decentral.experiment import Experiment
+from decentral.experiment import Experiment, meanings
 from decentral.problems.sparse_coordinates import AnyCoordinates, restored
+from decentral.releases import Former
 from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
@@ -21,12 +19,13 @@ class Reading:
     """The defaults are those of a new run.
 
     Attributes:
-        first_reader: Whether the data file is read as by version 0.1.0.
+        first_reader: Whether the data file is read as under `Former.FIRST_READERS`.
         reader: The value of data.reader, if it is not that of the configuration.
         graph_folder: The folder whose run.json describes the graph of a graph file.
         coordinates: With problem.precondition, those of the state that the run continues from.
         is_continued: Whether there is such a state, of a run that may be preconditioned.
         begun_by: The version that began the run of a task, if it was another.
+        l2: The value of problem.l2 that the first attempt has found. Later ones may lack the weights of lost agents.
     """
 
     first_reader: bool = False
@@ -35,14 +34,15 @@ class Reading:
     coordinates: AnyCoordinates | None = None
     is_continued: bool = False
     begun_by: str = ""
+    l2: float | None = None
 
     @classmethod
     def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
         """Return the reading with which the run of a checkpoint began."""
-        has_file = e.data.get("name") == "file"
+        has_file = e.data_keys.name == "file"
         reader = None
         began_with = checkpoint.reader or LENIENT_READER
-        if has_file and not checkpoint.first_reader and began_with != e.data.get("reader", READER):
+        if has_file and not checkpoint.first_reader and began_with != (e.data_keys.reader or READER):
             reader = began_with
         graph_folder = None
         if e.graph.topology.startswith("file:") and checkpoint.path.name:
@@ -59,10 +59,9 @@ class Reading:
     def applied(self, e: Experiment) -> Experiment:
         """Return the experiment with this `reader`, and tell the user of any older reading."""
         if self.first_reader:
-            log.info("the run reads its data file and assigns the rows as version 0.1.0 did, with which it began")
+            release = Former.FIRST_READERS.release
+            log.info(f"the run reads its data file and assigns the rows as version {release} did, with which it began")
         if self.reader is None:
             return e
         log.info(f"the run reads its data as version {self.reader} did, with which it began")
-        data = copy(e.data)  # a SiteTable keeps its attributes
-        data["reader"] = self.reader
-        return replace(e, data=data)
+        return meanings.with_reader(e, self.reader)

@@ -52,7 +52,7 @@ class Approach:
 
     @classmethod
     def of(cls, stored: dict[str, Any]) -> Approach:
-        """Read the entry of a checkpoint. Those of release 0.19.0 and before also count false alarms."""
+        """Read the entry of a checkpoint. Old ones also count false alarms."""
         return cls(**{name: value for name, value in stored.items() if name != "false_alarms"})
 
     def pass_round(self, k: int) -> None:
@@ -80,7 +80,7 @@ class TargetChecks:
     def __init__(self, course: Course, row_rounds: RowRounds, start: Checkpoint | None, may_end_late: bool = False):
         self.course = course
         self.row_rounds = row_rounds
-        self.target = course.experiment.target
+        self.target = course.settings.target
         self.objective = course.metrics.objective
         self.hood = self.objective.hood
         self.worst: dict[int, float] = {}
@@ -98,7 +98,7 @@ class TargetChecks:
         if self._has_checks and self._can_screen() and not may_end_late:
             setup = course.setup
             kind = GapBound if self._metric in LOSSES else GradientBound
-            self._bound = kind(self._gradient_at, setup.problem.d, setup.resolved.dtype, stored_bound, SLACK)
+            self._bound = kind(self._gradient_at, setup.problem.d, course.settings.length.dtype, stored_bound, SLACK)
 
     def _can_screen(self) -> bool:
         if len(self.target) != 1 or self._metric not in SCREENED:
@@ -125,7 +125,7 @@ class TargetChecks:
 
     def _is_screened(self, k: int) -> bool:
         """In the first rounds, and at a loose target, the models are too far from the optimum for the bound."""
-        if self.course.experiment.has_auto_rounds and self.approach.largest_factor < LOOSE:
+        if self.course.settings.has_auto_rounds and self.approach.largest_factor < LOOSE:
             return False
         return self._bound is not None and k >= self.row_rounds.whole_until
 

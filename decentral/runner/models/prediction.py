@@ -5,7 +5,7 @@ decentral.predict("results/people-1a2b3c4d", rows)      # array(['rich', 'poor',
 
 import warnings
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
@@ -20,15 +20,13 @@ from decentral.problems.base import softmax
 from decentral.runner.models.linear_model import LOGISTIC, classes_of, require_scaling
 from decentral.runner.models.model_choice import folder_of
 from decentral.runner.models.stored_experiment import stored_experiment
+from decentral.runner.outcome import Outcome
 from decentral.state import Array
 from decentral.storage.records import read_run_record, read_with_mean
 from decentral.storage.run_record import DataFacts
 
-if TYPE_CHECKING:
-    from decentral.runner.driver import Outcome
 
-
-def predict(run: "Outcome | str | Path", rows: Any, *, probabilities: bool = False) -> Array:
+def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False) -> Array:
     """Predict the class or the target of each row, with the average of the agents' final models.
 
     Args:
@@ -75,7 +73,7 @@ def predict(run: "Outcome | str | Path", rows: Any, *, probabilities: bool = Fal
     if not e.data or described.text:
         raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")
     require_scaling(folder, described)
-    name = e.problem["name"]
+    name = e.problem_keys.name
     if probabilities and name not in LOGISTIC:
         raise ConfigError(
             f'{folder} is a run of "{name}", and only {", ".join(LOGISTIC)} give probabilities: leave out probabilities=True'
@@ -172,7 +170,7 @@ def _outputs(
     """The problem, and the outputs (rows, k) of the mean model of final.npz, with `parameters` (1, d), for the scaled rows X."""
     count = X.shape[0]
     X = X.astype(e.dtype) if sparse.is_sparse(X) else np.ascontiguousarray(X, e.dtype)
-    if sparse.is_sparse(X) and not problems.takes_sparse(problems.load(e.problem["name"])):
+    if sparse.is_sparse(X) and not problems.takes_sparse(problems.load(e.problem_keys.name)):
         X = sparse.dense(X, "rows", "Pass fewer rows at a time")
     y = np.zeros(count, np.int64) if len(classes) > 2 else np.ones((count, *target_shape), e.dtype)
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)
