@@ -126,7 +126,7 @@ def test_ranks_that_exit_well_let_the_others_finish():
     script = """
 def main():
     begin()
-    for _ in range(5 + 5 * rank()):
+    for _ in range(5 + 4 * rank()):
         step()
     show(steps=peers.steps, own_exit=type(sys.exit).__name__)
 if rank() == 0:
@@ -134,7 +134,7 @@ if rank() == 0:
 raise SystemExit(main())
 """
     status, shown, err = run(3, script, launch=True)
-    assert status == 0 and sorted(one["steps"] for one in shown) == [5, 10, 15] and not err
+    assert status == 0 and sorted(one["steps"] for one in shown) == [5, 9, 13] and not err
     assert {one["own_exit"] for one in shown} == {"builtin_function_or_method"}
 
 
