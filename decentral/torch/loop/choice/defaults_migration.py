@@ -71,7 +71,7 @@ def choose_as(release: Release, options: Options, agents: int) -> Choice:
     choice = choose(options, agents, select)
     if release > Release.V0_9:
         return replace(choice, former_marks=release.marks)
-    name = choice.experiment.algorithm["name"]
+    name = choice.experiment.method_keys.name
     if release is Release.V0_1 or (release <= Release.V0_4 and name == INNER):
         choice = choose(replace(options, every=None), agents, select)
     former: dict[str, Any] = {}

@@ -69,7 +69,7 @@ class Choice:
 def choose(options: Options, agents: int, select: Callable[[Options, int], Selection] = select) -> Choice:
     """Return the choice for this number of agents, or raise a DecentralError if the arguments are invalid."""
     e = select(options, agents).experiment(options)
-    topology = traits_of(algorithms.load(e.algorithm["name"])).topology
+    topology = traits_of(algorithms.load(e.method_keys.name)).topology
     if topology and not options.names_graph(e):
         e = replace(e, graph=replace(e.graph, topology=topology))
     choice = Choice(options, e)

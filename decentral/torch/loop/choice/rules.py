@@ -104,13 +104,14 @@ def _needs_other_method(key: str, method: str) -> ConfigError:
 
 
 def _check_compressor(options: Options, e: Experiment) -> None:
-    if e.algorithm["compressor"]["name"] == "auto" or LTADMMCCInner.takes(e.method()[0].compressor):
+    name = e.method_keys.compressor["name"]
+    if name == "auto" or LTADMMCCInner.takes(e.method()[0].compressor):
         return
     instead = 'For any compressor, give algorithm="lead"'
     if options.key_of_parts:
         instead = f'To try this one in spite of that, give algorithm="{INNER}"'
     raise ConfigError(
-        f"LT-ADMM-CC in your optimizer may diverge with this compressor ({e.algorithm['compressor']['name']}): give "
+        f"LT-ADMM-CC in your optimizer may diverge with this compressor ({name}): give "
         f'"eden", "identity", or "quantize" with norm "inf" and at least 4 bits. {instead}'
     )
 
