@@ -5,10 +5,12 @@ import signal
 import sys
 from collections.abc import Callable
 from enum import Enum, auto
-from multiprocessing import forkserver, set_forkserver_preload
+from functools import partial
+from multiprocessing import set_forkserver_preload
 from pathlib import Path
 
 PRELOADED = "decentral.launcher.fork_server"
+_preloaded = ["__main__"]  # This is Python's default. It has no function that reads the list.
 
 
 class Attitude(Enum):
@@ -20,23 +22,17 @@ class Attitude(Enum):
 
 
 def protect_loaders() -> Callable[[], None]:
-    """Add `PRELOADED` to the modules of Python's fork server, and return a function that takes this entry out again."""
+    """Let Python's fork server preload the script and `PRELOADED`, and return a function that undoes this."""
     if sys.platform != "linux":
         return lambda: None
-    set_forkserver_preload([*_preloaded(), PRELOADED])
-    return _remove_entry
+    undo = partial(_preload, _preloaded.copy())
+    _preload(["__main__", PRELOADED])
+    return undo
 
 
-def _preloaded() -> list[str]:
-    """Python can only replace this list, which would drop the script's own entries."""
-    return list(getattr(forkserver._forkserver, "_preload_modules", ["__main__"]))
-
-
-def _remove_entry() -> None:
-    modules = _preloaded()
-    if PRELOADED in modules:
-        modules.remove(PRELOADED)
-        set_forkserver_preload(modules)
+def _preload(modules: list[str]) -> None:
+    _preloaded[:] = modules
+    set_forkserver_preload(modules)
 
 
 @atexit.register

@@ -25,10 +25,9 @@ def task():
     return decentral.torch.Task(torch.nn.Linear(3, 1), rows, loss=lambda model, batch: model(batch[0]).square().mean())
 """
 SCRIPT = """
-import multiprocessing, os, signal
+import os, signal
 from tests.support.process_settings import of_python, of_torch
 
-multiprocessing.set_forkserver_preload(["json"])
 signal.signal(signal.SIGTERM, print)
 before = of_python()
 import decentral
@@ -52,7 +51,7 @@ for keys in network | {"seed": 1}, keys | {"problem": {"task": "mine.py:task", "
 model = torch.nn.Linear(3, 1)
 optimizer = torch.optim.AdamW(model.parameters())
 with decentral.torch.join(model, optimizer, compressor="mine.py:Mine"):
-    assert of_python()["preloaded"] == ["json", "decentral.launcher.fork_server"]
+    assert of_python()["preloaded"] == ["__main__", "decentral.launcher.fork_server"]
     model(torch.ones(3)).backward()
     optimizer.step()
 check()

@@ -26,12 +26,12 @@ def test_each_run_turns_tf32_off_only_while_it_lasts(on_stand_in, default_precis
     loss = jobs.F.cross_entropy
     monkeypatch.setattr(jobs.F, "cross_entropy", lambda *a: seen.add(torch.backends.cudnn.allow_tf32) or loss(*a))
     with on_stand_in() as cuda, torch_cuda.configured(cuda):
-        before = of_torch(), cuda.cupy_stream
+        before = of_torch(), cuda.cupy_stream, cuda.cupy_allocator
         for seed in 1, 2:
             seen.clear()
             assert jobs.run(graph="path:2", device="cuda:1", rounds=1, seed=seed).status == "finished"
             assert False in seen
-            assert (of_torch(), cuda.cupy_stream) == before
+            assert (of_torch(), cuda.cupy_stream, cuda.cupy_allocator) == before
 
 
 def test_a_training_changes_no_setting(on_stand_in):
