@@ -7,7 +7,6 @@ import shlex
 from typing import NoReturn
 
 from decentral.errors import ConfigError, nearest, our_key, unknown
-from decentral.experiment.schema import TOP_KEYS
 
 
 def split_list(text: str) -> list[str]:
@@ -21,6 +20,7 @@ def _set_hint(message: str) -> str:
     if flag is None:
         return ""
     from decentral.experiment.parsing import homes
+    from decentral.experiment.schema import TOP_KEYS
 
     key = our_key(flag[1]) or flag[1]
     known = key.partition(".")[0] in {*TOP_KEYS, *homes({}, {})}

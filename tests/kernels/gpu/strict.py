@@ -366,6 +366,8 @@ class Cupy:
         monkeypatch.setattr("decentral.kernels.gpu.cupyx", lambda: self)
         driver = SimpleNamespace(cuThreadExchangeStreamCaptureMode=lambda mode: 0)
         monkeypatch.setattr("decentral.kernels.devices.driver", lambda: driver)
+        # The background threads outlive this stand-in, and must then stop selecting its GPU.
+        monkeypatch.setattr("decentral.transport.thread_gpu.thread_gpu._use", lambda: None)
 
     def empty_pinned(self, shape, dtype):
         size = int(np.prod(shape)) * np.dtype(dtype).itemsize
