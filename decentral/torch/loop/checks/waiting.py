@@ -176,7 +176,7 @@ def parts_advice(exchange: Exchange, latency: float, method: Any, entries: int, 
         return ""
     arguments = f'parts={parts}, delay={delay}, exchange="{"mean" if by_mean else "neighbors"}"'
     caveat = ""
-    if getattr(method, "optimizer", None) == "sgd":
+    if not method.optimizer_rule.is_adamw:
         caveat = ", and with a delay SGD needs a lower learning rate"
     return (
         f"the steps wait for messages during {waiting / exchange.seconds:.0%} of their time ({number(waiting)} s per "
