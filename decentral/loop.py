@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
+from operator import attrgetter
 from typing import Any, Protocol
 
 import numpy as np
@@ -27,9 +28,10 @@ from decentral.algorithms.abilities import (
     nonsmooth_of,
 )
 from decentral.algorithms.base import Algorithm, compressor_of, open_choices, require_algorithm, with_formulas
-from decentral.algorithms.checks import is_asynchronous
+from decentral.algorithms.checks import is_asynchronous, is_edgewise
 from decentral.algorithms.choice import Choice
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.family import built_in_recursion
 from decentral.algorithms.run_length import UNLIMITED, ResolvedRun
 from decentral.algorithms.schedule import Schedule
 from decentral.errors import ConfigError
@@ -40,6 +42,8 @@ from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix
 from decentral.kernels import cupy_settings
 from decentral.neighborhood import Neighborhood
+from decentral.neighborhood.references import ArcReferences
+from decentral.neighborhood.unreliable import Unreliable
 from decentral.problems import Problem
 from decentral.problems.neural import NeuralProblem, masked_entries, restore_masked
 from decentral.problems.on_device import evaluated
@@ -252,13 +256,16 @@ def rounds(
     hood.take_part(None)
     hood.rest(None)
     hood.keep_arcs(is_asynchronous(method))
+    hood.follow_edges(_works_by_edge(method, hood))
     hood.first = setup.first
     hood.turn(0 if checkpoint is None else checkpoint.round)
+    hood.end_turn()
     hood.count_from()
     oracle.evaluations[...] = 0
     adapt(oracle, method)
     gradients = for_method(oracle, method, hood)
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
+    _refuse_replicas(method, state, hood)
     if block:
         history = extrapolation.empty_history(state)
         state = extrapolation.with_history(state, history)
@@ -294,6 +301,7 @@ def rounds(
             hood.defers = False
             if undo is not None:
                 undo(state)
+        hood.end_turn()
         k += 1
         if block:
             state = extrapolation.with_history(state, history)  # A round may return a new state.
@@ -303,6 +311,29 @@ def rounds(
 def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:
     """Return the method with its step size of round k."""
     return replace(method, step_size=method.step_size * schedule.at(k))
+
+
+def _works_by_edge(method: Any, hood: Neighborhood) -> bool:
+    """Whether a round on failing edges touches only the rows of the arcs that it uses."""
+    if not is_asynchronous(method):
+        return is_edgewise(method)
+    # A sleeping agent's edge variables change, so their sum cannot be restored with the rest of its state.
+    has_sleepers = isinstance(hood.mixing, Unreliable) and hood.mixing.sleep > 0
+    return hood.graph.changes is not None and not has_sleepers and built_in_recursion(method) is not None
+
+
+def _refuse_replicas(method: Any, state: Any, hood: Neighborhood) -> None:
+    """Raise ConfigError if a state has rows of neighbors or arcs that failing edges would put out of step."""
+    if hood.asynchronous or not hood.has_failing_edges:
+        return
+    for name, kind, _ in rows(state):
+        *path, _ = name.split(".")
+        if kind in ("known", "arcs") and not (path and isinstance(attrgetter(".".join(path))(state), ArcReferences)):
+            raise ConfigError(
+                f"state.{name} of {method.label} has rows of its neighbors or arcs, so where edges fail or change, agents "
+                "would read what was not sent to them. If these are references from hood.starting_points, set "
+                "edgewise = True in the class, and not changing = True"
+            )
 
 
 def _has_replicas(state: Any) -> bool:

@@ -122,6 +122,11 @@ class Algorithm(Protocol):
     """Why constant step sizes leave an error floor even with exact gradients, or None if the method is exact."""
     changing: ClassVar[bool] = False
     """Whether the method supports time-varying graphs. If so, its state has only `Agents` rows."""
+    edgewise: ClassVar[bool] = False
+    """Whether the method also runs on failing and changing edges, as a variant. It retransmits lost messages by default.
+
+    Its `Known` arrays must be references from `Neighborhood.starting_points` or `zeros_known`, which then exist for each arc.
+    """
     common: ClassVar[bool] = False
     """Whether all agents share one model, as in federated learning, and must start from the same point."""
     keeps_local_models: ClassVar[bool] = False

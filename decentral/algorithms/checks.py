@@ -6,6 +6,11 @@ from decentral.algorithms.family import own_annotations
 from decentral.algorithms.stability import typical_variance
 from decentral.errors import ConfigError
 
+ABILITIES = (
+    "asynchronous", "step_units", "takes_masses", "affine_state", "proximal", "ignores_mixing", "overlaps",
+)  # fmt: skip
+"""The attributes by which a method says what its `round` can do."""
+
 
 def declared(method: Any, name: str) -> Any:
     """Return a class attribute that describes a method's `round`, or None. A class with a new `round` must repeat it."""
@@ -15,6 +20,12 @@ def declared(method: Any, name: str) -> Any:
         if "round" in vars(kind):
             break
     return None
+
+
+def lost_abilities(method: Any) -> dict[str, Any]:
+    """Return the `ABILITIES` of a base class that do not hold for a new `round`, with their values there."""
+    inherited = {name: getattr(type(method), name, None) for name in ABILITIES if declared(method, name) is None}
+    return {name: getattr(method, name) for name, value in inherited.items() if value or value == ()}
 
 
 def is_asynchronous(method: Any) -> bool:
@@ -28,6 +39,11 @@ def is_asynchronous(method: Any) -> bool:
 def tolerates_failures(method: Any) -> bool:
     """Whether the method can continue without the messages of some edges."""
     return bool(method.changing) or is_asynchronous(method)
+
+
+def is_edgewise(method: Any) -> bool:
+    """Whether the method runs on failing edges only as a variant, with a reference for each arc."""
+    return getattr(method, "edgewise", False) is True and not tolerates_failures(method)
 
 
 def check_positive(method: Any, *names: str) -> None:

@@ -74,6 +74,7 @@ class ChocoSGD(Algorithm):
     departure = departure_in("mixing_step")
     floor: ClassVar[str | None] = "a constant step size leaves a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("choco-sgd",)
+    edgewise: ClassVar[bool] = True
     step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:

@@ -81,6 +81,7 @@ class COLD(Algorithm):
     cite: ClassVar[tuple[str, ...]] = ("cold",)
     step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
     takes_masses: ClassVar[bool] = True
+    edgewise: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -144,6 +145,7 @@ class DynaCOLD(COLD):
     scale_decay: float = 0.98
     name: ClassVar[str] = "dyna-cold"
     label: ClassVar[str] = "Dyna-COLD"
+    edgewise: ClassVar[bool] = False
     origin: ClassVar[str] = "reading"
 
     def __post_init__(self) -> None:

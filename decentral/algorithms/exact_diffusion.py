@@ -76,6 +76,7 @@ class ExactDiffusion(Algorithm):
     cite: ClassVar[tuple[str, ...]] = ("exact-diffusion", "nids")
     step_units: ClassVar[tuple[str, ...] | None] = ("dual", "shift")
     takes_masses: ClassVar[bool] = True
+    edgewise: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

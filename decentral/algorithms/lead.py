@@ -164,6 +164,7 @@ class LeadFamily(Algorithm):
     """What LEAD and CEDAS share. Each declares the parameters as fields, in the order of its own signature."""
 
     departure = departure_in("local_steps", "momentum", "dual_step", "mixing_step")
+    edgewise: ClassVar[bool] = True
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
     published_values: ClassVar[dict[str, Any]] = {
         "local_steps": 1,

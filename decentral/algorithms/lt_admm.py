@@ -78,7 +78,7 @@ from decentral.estimators import Memory, Oracle
 from decentral.estimators.oracle import in_parts
 from decentral.estimators.steps import is_compiled, take_steps
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents, Arcs, blend
+from decentral.state import Agents, Arcs, Array, added_later, blend
 
 USUAL_C = 0.9
 """The default of c = τ β ρ l_u/2 without compression."""
@@ -93,6 +93,7 @@ class State:
     x: Agents
     z: Arcs
     memory: Memory | None
+    total: Agents | None = added_later()  # Σ_j z_ij, if a round uses only some arcs
 
 
 def local_training(
@@ -131,10 +132,36 @@ def edge_correction(penalty: float, x: Agents, z: Arcs, hood: Neighborhood) -> A
     return blend(-1.0, total, 0.0, total, factors, x, out=total)
 
 
+def first_total(z: Arcs, hood: Neighborhood) -> Agents | None:
+    """Return the field `total` of a new state."""
+    return hood.total(z) if hood.by_edge else None
+
+
+def correction_of(penalty: float, s: Any, k: int, hood: Neighborhood) -> Agents:
+    """Like `edge_correction`, from the state's `total` if the round uses only some of the arcs."""
+    if not hood.by_edge:
+        return edge_correction(penalty, s.x, s.z, hood)
+    if s.total is None or k % hood.graph.n_agents == 0:  # The rounding errors of its updates would add up.
+        with hood.on_whole_graph():
+            s.total = hood.total(s.z)
+    return blend(-1.0, s.total, 0.0, s.total, penalty * hood.whole.degree, s.x)
+
+
+def relax_edges(s: Any, m: Array, alpha: float, hood: Neighborhood) -> None:
+    """(5): z_ij ← (1 − α) z_ij − α m_ji, on the arcs on which m_ji has arrived."""
+    before = hood.in_use(s.z)
+    with hood.updating(s.z) as z:
+        blend(1 - alpha, z, -alpha, m, out=z)
+    if hood.by_edge:
+        s.total += hood.total(np.subtract(z, before, out=before))
+
+
 def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> None:
     """Follow a change of the step size. At the optimum z_ij − ρ x_i is proportional to it."""
     s.z *= ratio
     s.z += hood.spread((1 - ratio) * penalty * s.x)
+    if hood.by_edge:
+        s.total = hood.total(s.z)
 
 
 def stability_limit(method: Any, facts: Facts) -> float:
@@ -255,20 +282,15 @@ class LTADMM(Algorithm):
         return over_relaxation(self, facts, rate)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, hood.spread(self.penalty * x), oracle.init(x))
+        z = hood.spread(self.penalty * x)
+        return State(x, z, oracle.init(x), first_total(z, hood))
 
     def rescale(self, s: State, ratio: float, hood: Neighborhood) -> None:
         rescale_edges(s, self.penalty, ratio, hood)
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rho, alpha = self.penalty, self.relaxation
-        local_training(self, s, lambda: edge_correction(rho, s.x, s.z, hood), k, hood, oracle)  # (1), (2), (3)
-        sending = hood.start(hood.along_arcs(PLAIN, s.z, k, minus=hood.spread(2 * rho * s.x)))  # (4)
-
-        def receive() -> None:
-            m = hood.finish(sending)
-            with hood.unless_lost(received=[s.z]):
-                blend(1 - alpha, s.z, -alpha, m, out=s.z)  # (5)
-
-        hood.later(receive)
+        local_training(self, s, lambda: correction_of(rho, s, k, hood), k, hood, oracle)  # (1), (2), (3)
+        sending = hood.start(hood.along_arcs(PLAIN, hood.in_use(s.z), k, minus=hood.spread(2 * rho * s.x)))  # (4)
+        hood.later(lambda: relax_edges(s, hood.finish(sending), alpha, hood))  # (5)
         return s

@@ -11,7 +11,7 @@ from decentral.algorithms.lt_admm import rescale_edges
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.message import Message
-from decentral.state import Agents, Arcs, Known, blend
+from decentral.state import Agents, Arcs, Known, added_later, blend
 
 ZERO_SUM_RELAXATION = 0.9
 """The largest α with which form E has the last term of (6)."""
@@ -42,6 +42,7 @@ class State:
     r: Arcs | None
     xh: Agents | None
     memory: Memory | None
+    total: Agents | None = added_later()  # as in LT-ADMM
 
 
 @dataclass

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.lt_admm import edge_correction, local_training
+from decentral.algorithms.lt_admm import correction_of, edge_correction, first_total, local_training, relax_edges
 from decentral.algorithms.lt_admm_cc_edges import EdgeForm, Keys, State, has_last_term, take_estimate, update_edges
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
@@ -73,6 +73,7 @@ class FormD(EdgeForm):
         s.u = None
         s.s *= -1
         s.r *= -1
+        s.total = first_total(s.z, hood)
         return s
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
@@ -80,17 +81,16 @@ class FormD(EdgeForm):
         rho, eta, alpha = method.penalty, method.reference_step, method.relaxation
         assert s.s is not None and s.r is not None
         replica = s.r
-        local_training(method, s, lambda: edge_correction(rho, s.x, s.z, hood), k, hood, oracle)  # (1), (2)
-        m_out = s.z - hood.spread(2 * rho * s.x)
-        with hood.unless_lost(received=[], sent=[s.s]):
-            message = hood.along_arcs(method.compressor, m_out, k, minus=s.s, step=eta)
+        local_training(method, s, lambda: correction_of(rho, s, k, hood), k, hood, oracle)  # (1), (2)
+        m_out = hood.in_use(s.z) - hood.spread(2 * rho * s.x)
+        with hood.updating(s.s, sent=True) as reference:
+            message = hood.along_arcs(method.compressor, m_out, k, minus=reference, step=eta)
         del m_out, message.estimate
         sending = hood.start(message)
 
         def receive() -> None:
-            with hood.unless_lost(received=[s.z, replica]):
-                m_in = hood.finish(sending, onto=replica, step=eta)
-                blend(1 - alpha, s.z, -alpha, m_in, out=s.z)  # z_ij ← (1 − α) z_ij − α m̂_ji
+            with hood.updating(replica) as reference:
+                relax_edges(s, hood.finish(sending, onto=reference, step=eta), alpha, hood)
 
         hood.later(receive)
 

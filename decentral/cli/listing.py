@@ -29,7 +29,7 @@ def _abilities(method: Any) -> str:
         messages = "compressed"
     if method.common:
         graphs = "client mean"
-    elif method.changing or method.asynchronous:  # a property counts as true
+    elif method.changing or method.edgewise or method.asynchronous:  # a property counts as true
         graphs = "any graph"
     else:
         graphs = "fixed graph"

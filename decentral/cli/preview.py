@@ -63,7 +63,7 @@ def expectation(topology: str, method: str) -> str:
         run = setup(parse(table), ranks=Ranks(), optimum=False)
         needs = "no estimate of the" if run.expected is None else f"{run.expected:,.0f}"
         step = f"step_size {step:.3g}, " if (step := run.parameters.get("step_size")) else ""
-        mark = marks.mark([marks.described(run.method)])
+        mark = marks.mark([marks.described(run.method, edges_fail=run.hood.has_failing_edges)])
         lines.append(marks.title(f"  {weights:<16}{step}{needs} rounds for ten digits of accuracy", mark))
     return "\n".join(lines)
 
@@ -157,7 +157,7 @@ def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts, plac
     dataset = prepared.data.dataset if prepared.data is not None else None
     sparse = dataset is not None and is_sparse(dataset.X)
     read = dataset if sparse or not data.size(experiment.data, graph.n_agents)[0] else None
-    parts = takes(experiment, graph.n_agents, graph.n_arcs, costs.ranks, dataset=read)
+    parts = takes(experiment, graph.n_agents, graph.n_arcs, costs.ranks, dataset=read, changes=bool(graph.changes))
     if experiment.device == "cpu":
         parts["state"] = costs.state().max()
         other_models = costs.agents + 2  # the starting points, the mean model and its gradient

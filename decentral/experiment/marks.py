@@ -11,6 +11,7 @@ from typing import Any
 
 from decentral import algorithms, compressors
 from decentral.algorithms.base import compressor_of
+from decentral.algorithms.checks import is_edgewise
 from decentral.errors import ConfigError
 from decentral.storage.run_record import RunRecord
 
@@ -37,13 +38,17 @@ def origin_of(component: Any) -> str:
     return getattr(component, "origin", "") if built_in else ""
 
 
-def described(method: Any, topology: str = "") -> dict[str, Any]:
-    """The `KEYS` and the form of a method. One with the attribute `published_on` is a variant on any other `topology`."""
+def described(method: Any, topology: str = "", edges_fail: bool = False) -> dict[str, Any]:
+    """The `KEYS` and the form of a method. One with the attribute `published_on` is a variant on any other `topology`.
+
+    One with the attribute `edgewise` is a variant where edges fail or change.
+    """
     origin, compressor = origin_of(method), compressor_of(method)
     elsewhere = f"on {topology}" if topology and method.published_on not in ("", topology) else ""
+    by_edge = "on changing edges" if edges_fail and is_edgewise(method) else ""
     return RunRecord(
         origin=origin,
-        variant=", ".join(filter(None, [method.departure, elsewhere])) if origin else "",
+        variant=", ".join(filter(None, [method.departure, elsewhere, by_edge])) if origin else "",
         compressor_reading=compressor.name if origin_of(compressor) == "reading" else "",
         parameters={"form": getattr(method, "form", "A")},
     ).content

@@ -4,6 +4,7 @@ from typing import Any
 
 from decentral import data, problems
 from decentral.algorithms import extrapolation
+from decentral.algorithms.checks import is_edgewise
 from decentral.data import lazy, scratch, sparse
 from decentral.data.limits import available_memory
 from decentral.data.sites import is_per_agent
@@ -41,12 +42,14 @@ def takes(
     ranks: int = 1,
     known: tuple[int, int, int, bool] | None = None,
     dataset: data.Dataset | None = None,
+    changes: bool = False,
 ) -> dict[str, float]:
     """Estimate the bytes per rank for the graph, the data, the losses and the state.
 
     Args:
         known: A value to use in place of `data.size`, for a file that has already been read.
         dataset: The loaded samples, from which the size is then taken.
+        changes: Whether the graph is time-varying.
     """
     own, itemsize = -(-agents // ranks), 4 if e.dtype == "float32" else 8
     rows, features, classes, alone = known or data.size(e.data, agents)
@@ -57,7 +60,8 @@ def takes(
         entries = dataset.X.size if sparse.is_sparse(dataset.X) else 0
     copied = entries * (itemsize + 4) if entries else rows * features * itemsize
     d, held = problems.load(e.problem["name"]).size(e.problem, features, classes)
-    vectors = state_vectors(e.method()[0], agents, arcs, ranks)
+    method = e.method()[0]
+    vectors = state_vectors(method, agents, arcs, ranks, changes or not e.network.delivers_all(method))
     history = 0.0
     if e.extrapolate is True:
         history = history_numbers(vectors, own, d, rows / ranks, classes)
@@ -69,11 +73,14 @@ def takes(
     }
 
 
-def state_vectors(method: Any, agents: int, arcs: float, ranks: int) -> float:
+def state_vectors(method: Any, agents: int, arcs: float, ranks: int, edges_fail: bool = False) -> float:
     """Estimate the vectors in a method's state on one rank."""
     own = -(-agents // ranks)
     arrays = kinds(method)
-    vectors = arrays.count("agents") * own + arrays.count("known") * min(agents, own + arcs / ranks)
+    references = min(agents, own + arcs / ranks)
+    if edges_fail and is_edgewise(method):
+        references = 2 * arcs / ranks  # Both ends of an arc hold its reference.
+    vectors = arrays.count("agents") * own + arrays.count("known") * references
     return vectors + arrays.count("arcs") * arcs / ranks
 
 
@@ -109,7 +116,15 @@ def private_data(e: Experiment, dataset: data.Dataset, fraction: float) -> float
     return share + _bytes(dataset) * (fraction if is_per_agent(e.data) else 1)
 
 
-def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, dataset: data.Dataset | None = None) -> None:
+def check(
+    e: Experiment,
+    agents: int,
+    arcs: float,
+    ranks: int,
+    here: int,
+    dataset: data.Dataset | None = None,
+    changes: bool = False,
+) -> None:
     """Raise ConfigError if the ranks on this machine would need more memory for the experiment than is available.
 
     `agents`, `arcs` (directed edges) and `ranks` are the totals of the run, and `here` is the number of ranks on this machine.
@@ -117,7 +132,7 @@ def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, datase
     """
     if dataset is not None and data.size(e.data, agents)[0]:
         return
-    parts = takes(e, agents, arcs, ranks, dataset=dataset)
+    parts = takes(e, agents, arcs, ranks, dataset=dataset, changes=changes)
     need = sum(parts.values()) * here
     if need <= NEGLIGIBLE:
         return

@@ -12,6 +12,8 @@ from decentral.errors import ConfigError, NonFiniteError, listed
 from decentral.neighborhood.error_tally import ErrorTally, squared_norms
 from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
+from decentral.neighborhood.references import ArcDifferences, ArcReferences
+from decentral.neighborhood.unreliable import arcs_in
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Arcs, Array, Known
 
@@ -74,6 +76,9 @@ class Encoding(LocalOperations):
         Raises:
             NonFiniteError: If a row holds NaN or infinity.
         """
+        if isinstance(minus, ArcReferences):
+            message = self._encode("arcs", compressor, self.spread(v), k, stream, self.in_use(minus.sent), t)
+            return ArcDifferences("arcs", message.payload, compressor, message.d, message.dtype, k, stream)
         return self._encode("agents", compressor, v, k, stream, minus if minus is None else minus[: self.n], t)
 
     def along_arcs(
@@ -143,7 +148,9 @@ class Encoding(LocalOperations):
         else:
             senders = self.take(self.tail)
             if self.asynchronous and self.sending_arcs is not None:  # The layout also has the unused arcs.
-                errors = np.where(np.isin(self.arcs, self.sending_arcs), errors, 0.0)
+                errors = np.where(
+                    np.isin(arcs_in(self.now.graph, self.graph)[self.arcs], self.sending_arcs), errors, 0.0
+                )
         if self.asleep is not None:
             errors = np.where(self.asleep[senders], 0.0, errors)
         np.add.at(self.tally.of_agents, senders, errors)

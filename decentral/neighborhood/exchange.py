@@ -12,6 +12,7 @@ from decentral.errors import ConfigError, TransportError
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
+from decentral.neighborhood.references import ONLY_BY_HOOD, ArcDifferences, ArcEstimates, ArcReferences
 from decentral.neighborhood.traffic import HEADER, Traffic
 from decentral.neighborhood.unreliable import arcs_in
 from decentral.state import Agents, Array, Known
@@ -46,7 +47,6 @@ class Exchange:
     This base class serves a single process, where no data has to move.
 
     Attributes:
-        what: A description of the byte layout of the messages, for use in error messages.
         wire_bytes: The bytes that one arc carries in one exchange.
         ideal_bits: The size of the same messages in bits, without headers and padding, as papers count it.
         sent: The bytes that one exchange sends to other processes.
@@ -60,14 +60,18 @@ class Exchange:
 
     def __init__(self, hood: Any, messages: Messages):
         self.hood = hood
-        each = [
-            f"{m.kind} rows of {m.row_bytes} B, d = {m.d}, {m.dtype}, {m.compressor}, variable {m.stream}"
-            for m in messages
-        ]
-        self.what = " and ".join(each)
+        self._forms = [(*m.form, m.row_bytes) for m in messages]
         # One row is counted per arc, even if all neighbors receive the same row.
         self.wire_bytes = HEADER + sum(m.row_bytes for m in messages)
         self.ideal_bits = sum(m.ideal_bits for m in messages)
+
+    @property
+    def what(self) -> str:
+        """A description of the byte layout of the messages, for use in error messages."""
+        return " and ".join(
+            f"{kind} rows of {row_bytes} B, d = {d}, {dtype}, {compressor}, variable {stream}"
+            for kind, compressor, d, dtype, stream, row_bytes in self._forms
+        )
 
     def start(self, messages: Messages) -> None:
         """Send the messages."""
@@ -190,7 +194,7 @@ class Exchanges(Traffic):
 
     def _piecewise_decoder(self, message: Message) -> Any:
         """Return a function like `Eden.advance_in_pieces` if that saves memory, or None."""
-        if message.d <= PIECE or self.n > 1 or self.device is not None:
+        if message.d <= PIECE or self.n > 1 or self.device is not None or self.by_edge:
             return None
         compressor: Any = message.compressor
         if "advance_in_pieces" in vars(type(compressor)):  # A subclass may have another format.
@@ -349,6 +353,10 @@ class Exchanges(Traffic):
         """Decode the local rows of one message and the received ones, and return the result of `finish` for it."""
         compressor = message.compressor
         payload = message.payload
+        if isinstance(message, ArcDifferences) or isinstance(u, ArcReferences):
+            if not (isinstance(message, ArcDifferences) and isinstance(u, ArcReferences) and senders is None):
+                raise ConfigError(ONLY_BY_HOOD)
+            return self._advance_arcs(message, received, u, step, then)
         if senders is None and message.kind == "agents" and (then is not None or message.d > PIECE):
             result = self._read_by_block(message, ((0, payload), *received), u, step, then)
             if result is not None:
@@ -363,6 +371,19 @@ class Exchanges(Traffic):
         else:
             rows = compressor.advance(payload, u, step)
         return rows if then is None else then(rows)
+
+    def _advance_arcs(
+        self, message: Message, received: Blocks, u: ArcReferences, step: float, then: Then | None
+    ) -> Any:
+        """Do what `_read` does, for the references of the arcs of this round in both directions."""
+        incoming = _joined(message.payload, received).take(self.reverse, axis=0)
+        estimates = []
+        for payload, references in (message.payload, u.sent), (incoming, u.heard):
+            rows = self.in_use(references)
+            estimates.append(message.compressor.advance(payload, rows, step))
+            references[self.slots] = rows
+        result: Any = ArcEstimates(*estimates)
+        return result if then is None else then(result)
 
     def _decode_sent(self, message: Message, payload: Array, senders: Array, u: Array | None, step: float) -> Array:
         """Decode only the rows that were sent. The others count as zeros, which not every compressor can encode."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from msgspec import Struct
 
+from decentral.neighborhood.unreliable import arcs_in
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -54,18 +55,26 @@ class Layout:
         idle: With `Turns.keeps_replicas`, masks of the "known" rows and the "arcs" that resting agents leave unchanged.
         failed: Two index arrays of local arcs i→j: those whose message does not reach j, and those on which none arrives
             from j. It is None unless the layout keeps failed arcs (`Neighborhood.asynchronous`).
+        slots: With `Turns.by_edge`, the row that each local arc has in the state, shape (m,). It is None outside a round.
     """
 
     def __init__(self, now: MixingMatrix, placement: Array, rank: int, dtype: Any, give: Callable[[Array], Any]):
         graph, self.now = now.graph, now
         self.agents = np.flatnonzero(placement == rank)
-        counts = graph.degree[self.agents]
-        ptr = np.concatenate(([0], np.cumsum(counts)))
-        self.n, self.m = len(self.agents), int(ptr[-1])
-        self.arcs = np.arange(self.m) + np.repeat(graph.ptr[self.agents] - ptr[:-1], counts)
-        tail = np.repeat(np.arange(self.n), counts)
-        self.known, head = _available_rows(self.agents, graph.head[self.arcs], placement)
-        self.heard, reverse = _available_rows(self.arcs, graph.reverse[self.arcs], placement[graph.tail])
+        self.peers: list[Peer] = []
+        if len(self.agents) == graph.n_agents:  # A changing graph has a new layout in each round.
+            counts, ptr, tail, head, reverse = graph.degree, graph.ptr, graph.tail, graph.head.copy(), graph.reverse
+            self.known = self.agents
+            self.arcs = self.heard = np.arange(graph.n_arcs)
+        else:
+            counts = graph.degree[self.agents]
+            ptr = np.concatenate(([0], np.cumsum(counts)))
+            self.arcs = np.arange(ptr[-1]) + np.repeat(graph.ptr[self.agents] - ptr[:-1], counts)
+            tail = np.repeat(np.arange(len(self.agents)), counts)
+            self.known, head = _available_rows(self.agents, graph.head[self.arcs], placement)
+            self.heard, reverse = _available_rows(self.arcs, graph.reverse[self.arcs], placement[graph.tail])
+            self.peers = _peers(rank, tail, placement[graph.head[self.arcs]], placement[self.known])
+        self.n, self.m = len(self.agents), len(self.arcs)
         self.g = len(self.known) - self.n
         self.sending = self.m
         self.sending_arcs: Array | None = None
@@ -77,16 +86,29 @@ class Layout:
         self.masses: Array | None = None
         if now.masses is not None:
             self.masses = give(now.masses[self.agents, None].astype(dtype))
-        self.peers, to = [], placement[graph.head[self.arcs]]  # `to` is each neighbor's rank.
-        for other in np.flatnonzero(np.bincount(to)).tolist():
-            if other != rank:
-                arcs = np.flatnonzero(to == other)
-                rows = np.flatnonzero(np.bincount(tail[arcs]))
-                incoming = int(np.count_nonzero(placement[self.known] == other))
-                self.peers.append(Peer(other, {"agents": rows, "arcs": arcs}, {"agents": incoming, "arcs": len(arcs)}))
+        self.slots: Array | None = None
         # These ids select the random streams of the compressors.
         self._ids = {"agents": give(self.agents), "arcs": give(self.arcs), "nobody": give(np.array([graph.n_agents]))}
         self._exchanges: dict[Any, Any] = {}  # It has an `Exchange` for each form of messages.
+
+    def place_within(self, whole: Layout, give: Callable[[Array], Any]) -> None:
+        """Set `slots`, given the layout of all edges that ever occur."""
+        graph = self.now.graph
+        numbers = arcs_in(graph, whole.now.graph)[self.arcs]
+        self._ids["arcs"] = give(numbers)
+        self.slots = self._ids["arcs"] if whole.n == graph.n_agents else give(np.searchsorted(whole.arcs, numbers))
+
+
+def _peers(rank: int, tail: Array, to: Array, owners: Array) -> list[Peer]:
+    """Return the other ranks, given each local arc's row and its neighbor's rank, and the rank of each known row."""
+    peers = []
+    for other in np.flatnonzero(np.bincount(to)).tolist():
+        if other != rank:
+            arcs = np.flatnonzero(to == other)
+            rows = np.flatnonzero(np.bincount(tail[arcs]))
+            incoming = int(np.count_nonzero(owners == other))
+            peers.append(Peer(other, {"agents": rows, "arcs": arcs}, {"agents": incoming, "arcs": len(arcs)}))
+    return peers
 
 
 def _available_rows(own: Array, needed: Array, ranks: Array) -> tuple[Array, Array]:

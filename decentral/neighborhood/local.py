@@ -1,8 +1,13 @@
 """Arithmetic on the rows of one rank. Nothing here communicates."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
 import numpy as np
 
 from decentral import kernels
+from decentral.neighborhood.references import ArcEstimates, ArcReferences
 from decentral.neighborhood.turns import Turns
 from decentral.state import Agents, Arcs, Array, Known
 
@@ -16,7 +21,29 @@ class LocalOperations(Turns):
 
     def zeros_known(self, x: Agents) -> Known:
         """Return zeros for the local and halo agents, shape (n + g, d), with the width and type of x."""
+        return self._as_references(self._zeros_known(x))
+
+    def _zeros_known(self, x: Agents) -> Known:
         return np.zeros_like(x, order="C", shape=(self.n + self.g, x.shape[1]))
+
+    def _as_references(self, x: Known) -> Any:
+        """Return known rows as they are, or as a reference for each arc if the method needs that on these edges."""
+        if self.by_edge and not self.asynchronous:
+            return ArcReferences(self.spread(x), self.heads(x))
+        return x
+
+    def in_use(self, z: Arcs) -> Array:
+        """Return the rows of a state's arcs that the current round uses. That is z itself unless `by_edge` is set."""
+        return z if self.slots is None else z.take(self.slots, axis=0)
+
+    @contextmanager
+    def updating(self, z: Arcs, sent: bool = False) -> Iterator[Array]:
+        """Yield `in_use(z)`, and keep its changes where a message arrives, as `unless_lost` does for `received` or `sent`."""
+        rows = self.in_use(z)
+        with self.unless_lost([] if sent else [rows], [rows] if sent else []):
+            yield rows
+        if self.slots is not None:
+            z[self.slots] = rows
 
     def zeros_arcs(self, x: Agents) -> Arcs:
         """Return zeros for the local arcs, shape (m, d), with the width and type of x."""
@@ -63,7 +90,14 @@ class LocalOperations(Turns):
         """Return Σ_j (x_i − x_j) for each local agent i, which is the graph Laplacian times x, shape (n, d)."""
         return self._differences(x, None)
 
-    def _differences(self, x: Known, weights: Array | None) -> Agents:
+    def _differences(self, x: Known | ArcReferences | ArcEstimates, weights: Array | None) -> Agents:
+        if isinstance(x, ArcReferences):
+            x = ArcEstimates(self.in_use(x.sent), self.in_use(x.heard))
+        if isinstance(x, ArcEstimates):
+            apart = x.sent - x.heard
+            if weights is not None:
+                apart *= weights[:, None]
+            return self.total(apart)
         on, empty = kernels.of(x)
         if on is None:
             apart = self.spread(x) - self.heads(x)

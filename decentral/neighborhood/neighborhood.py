@@ -100,17 +100,18 @@ class Neighborhood(Exchanges, Means):
             x: The starting points of the local agents, shape (n, d).
 
         Returns:
-            A new array with a row for each local agent, and then one for each neighbor on another rank.
+            A new array with a row for each local agent, and then one for each neighbor on another rank. If edges
+                fail or change, a method with `Algorithm.edgewise` gets a reference for each arc instead.
         """
-        points = self.zeros_known(x)
+        points = self._zeros_known(x)
         if self._is_common(x):
             points[...] = x[:1]
-            return points
+            return self._as_references(points)  # type: ignore[no-any-return]
         self.sending = self.m  # Sleeping agents send too. The next `turn` resets this.
         self.sending_arcs = None
         self.exchange(self.to_neighbors(IDENTITY, x, 0), onto=points)
         self.forget()  # The buffers of an uncompressed message are large.
-        return points
+        return self._as_references(points)  # type: ignore[no-any-return]
 
     def _is_common(self, x: Agents) -> bool:
         """Return whether all agents of all ranks have the same row of x. This call is COLLECTIVE."""

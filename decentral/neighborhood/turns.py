@@ -1,8 +1,8 @@
 """Which layout holds in which round, and the device on which its arrays are kept."""
 
 import math
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from copy import copy
 from typing import Any
 
@@ -27,6 +27,8 @@ class Turns(Layout):
     """Layouts of a randomly changing graph are cached until they hold this many agents and arcs in total."""
     asynchronous = False
     """If true, the layout keeps the arcs that fail in a round, and the method handles them with `unless_lost`."""
+    by_edge = False
+    """Whether the state has rows for all arcs that ever occur, while the layout of a round has only those in use."""
     keeps_replicas = False
     """Whether agents rest while the method's state has known rows or arcs. The layout then keeps its shape."""
     meter: Meter | None = None
@@ -45,6 +47,7 @@ class Turns(Layout):
         self.every: Array | None = None
         self._layouts: dict[Any, Layout] = {}
         self._failing: dict[Any, Layout] = {}  # These layouts include the failures of their round.
+        self._whole: Layout | None = None
         self._turned: Any = None  # This is the key of the current layout.
         self._deferred: list[tuple[int, Layout, Callable[[], object]]] = []
         self.turn(0)
@@ -59,7 +62,7 @@ class Turns(Layout):
         """
         if self.meter is not None:
             self.meter.turn(self.seed, max(k - self.first, 0))
-        if isinstance(self.mixing, Unreliable) or (self.asynchronous and self.graph.changes is not None):
+        if isinstance(self.mixing, Unreliable) or (self._keeps_absent_arcs and self.graph.changes is not None):
             self._turn_with_failures(k)
             return True
         period, who = self.mixing.period, None if self.every is None else k % self.every == 0
@@ -73,12 +76,50 @@ class Turns(Layout):
                 ):
                     self._clear()
                 if who is None:
-                    self._layouts[key] = Layout(self.mixing.at(k), self.placement, self.rank, self.dtype, self.give)
+                    self._layouts[key] = self._layout_of(self.mixing.at(k))
                 else:
                     self._layouts[key] = self._among(who)
             self._use(self._layouts[key])
             self._turned = key
         return who is None or self.keeps_replicas or bool(who[self.agents].any())
+
+    @property
+    def has_failing_edges(self) -> bool:
+        """Whether an edge of the graph may be missing in a round."""
+        return isinstance(self.mixing, Unreliable) or self.graph.changes is not None
+
+    @property
+    def _keeps_absent_arcs(self) -> bool:
+        return self.asynchronous and not self.by_edge
+
+    @property
+    def whole(self) -> Layout:
+        """The layout of all edges that ever occur."""
+        if self._whole is None:
+            self._whole = Layout(self.mixing, self.placement, self.rank, self.dtype, self.give)
+        return self._whole
+
+    def _layout_of(self, now: MixingMatrix) -> Layout:
+        layout = Layout(now, self.placement, self.rank, self.dtype, self.give)
+        if self.by_edge:
+            layout.place_within(self.whole, self.give)
+        return layout
+
+    def end_turn(self) -> None:
+        """With `by_edge`, select the whole graph until the next `turn`, so that the arcs are those of the state."""
+        if self.by_edge:
+            self._use(self.whole)
+            self._turned = None
+
+    @contextmanager
+    def on_whole_graph(self) -> Iterator[None]:
+        """Select the `whole` layout within the block."""
+        current = self.layout
+        self._use(self.whole)
+        try:
+            yield
+        finally:
+            self._use(current)
 
     def _among(self, who: Array) -> Layout:
         """Return the layout of a round in which only the agents of the mask `who` take part."""
@@ -102,14 +143,14 @@ class Turns(Layout):
     def _turn_with_failures(self, k: int) -> None:
         """Select the layout of round k on an unreliable network.
 
-        An asynchronous method keeps the whole graph. Any other method gets only the edges that deliver in both
+        An asynchronous method keeps the arcs that fail. Any other method gets only the edges that deliver in both
         directions.
         """
         key = self.seed, self.first, k
         if key not in self._failing:
-            if len(self._failing) * (self.graph.n_agents + self.graph.n_arcs) >= self.keeps:
+            if self._failing and len(self._failing) * (self.graph.n_agents + self.now.graph.n_arcs) >= self.keeps:
                 self._failing.clear()
-                if not self.asynchronous:  # An asynchronous method has one layout for all rounds.
+                if not self._keeps_absent_arcs:  # Otherwise one layout serves all rounds.
                     self._clear()
             self._failing[key] = self._with_failures(k, key)
         self._use(self._failing[key])
@@ -123,18 +164,22 @@ class Turns(Layout):
         """Return the layout of round k, including the agents that sleep and the messages that are lost."""
         now = self.mixing.at(k)
         fails = failures(self.mixing, now, self.seed, max(k - self.first, 0))
-        key = "whole graph" if self.asynchronous else key
-        if key not in self._layouts:
-            usable = self.mixing if self.asynchronous else on_working_edges(now, self.graph, fails.delivered)
-            self._layouts[key] = Layout(usable, self.placement, self.rank, self.dtype, self.give)
-        layout = copy(self._layouts[key])
-        layout.sending_arcs = np.flatnonzero(fails.sent & (self.placement[self.graph.tail] == self.rank))
+        delivered = fails.delivered
+        if self._keeps_absent_arcs:
+            layout = copy(self.whole)
+            if now.graph is not self.graph:
+                delivered = np.zeros(self.graph.n_arcs, bool)
+                delivered[fails.arcs] = fails.delivered
+        else:
+            layout = self._layout_of(now if self.asynchronous else on_working_edges(now, delivered))
+            self._layouts[key] = layout
+        layout.sending_arcs = fails.arcs[fails.sent & (self.placement[now.graph.tail] == self.rank)]
         layout.sending = len(layout.sending_arcs)
         asleep, arcs = ~fails.awake[layout.agents], layout.arcs
         if asleep.any():
             layout.asleep = asleep
         if self.asynchronous:
-            outgoing, incoming = fails.delivered[arcs], fails.delivered[self.graph.reverse[arcs]]
+            outgoing, incoming = delivered[arcs], delivered[layout.now.graph.reverse[arcs]]
             layout.failed = self.give(np.flatnonzero(~outgoing)), self.give(np.flatnonzero(~incoming))
         return layout
 
@@ -143,9 +188,16 @@ class Turns(Layout):
 
         Asynchronous methods pass True, and use `unless_lost`. With False, the whole edge is removed for that round.
         """
-        if asynchronous != self.asynchronous and (isinstance(self.mixing, Unreliable) or self.graph.changes):
+        if asynchronous != self.asynchronous and self.has_failing_edges:
             self._clear()
         self.asynchronous = asynchronous
+
+    def follow_edges(self, by_edge: bool) -> None:
+        """Set `by_edge`, if edges may fail. All ranks must pass the same value."""
+        by_edge = by_edge and self.has_failing_edges
+        if by_edge != self.by_edge:
+            self._clear()
+        self.by_edge = by_edge
 
     def unless_lost(self, received: Sequence[Arcs], sent: Sequence[Arcs] = ()) -> AbstractContextManager[None]:
         """Return a context manager that undoes, at its end, the in-place updates of arcs whose message is lost in this round.
@@ -231,7 +283,7 @@ class Turns(Layout):
     def forget(self) -> None:
         """Release the buffers of all exchanges. They are allocated again when needed."""
         self.settle()
-        for layout in self._layouts.values():
+        for layout in filter(None, [*self._layouts.values(), self._whole]):
             for exchange in layout._exchanges.values():
                 exchange.free()
             layout._exchanges.clear()
@@ -240,6 +292,7 @@ class Turns(Layout):
         """Keep the rows and the layout's arrays on `device` from now on."""
         self.device = device
         self._clear()
+        self._whole = None
         self.turn(0)
 
     def give(self, rows: Any) -> Any:

@@ -26,11 +26,12 @@ class Failures:
 
     Attributes:
         awake: Whether each agent computes and sends, shape (N,).
-        sent: Whether each arc of the whole graph carries a message, shape (M,).
-        delivered: Whether that message arrives, shape (M,).
+        arcs: The number that each arc of the round has in the whole graph.
+        sent, delivered: Whether each of these arcs carries a message, and whether that arrives.
     """
 
     awake: Array
+    arcs: Array
     sent: Array
     delivered: Array
 
@@ -68,17 +69,21 @@ class Unreliable(MixingMatrix):
         """Return which agents are awake in round k. In round 0 all are, because methods and estimators initialize there."""
         if k == 0 or not self.sleep:
             return np.ones(self.graph.n_agents, bool)
-        return _draws(seed, k, self.graph.n_agents, SLEEP) >= self.sleep
+        return _draws(seed, k, np.arange(self.graph.n_agents), SLEEP) >= self.sleep
 
-    def lost(self, seed: int, k: int) -> Array:
-        """Return which arcs lose their messages in round k.
+    def lost(self, seed: int, k: int, among: Array | None = None) -> Array:
+        """Return which arcs lose their messages in round k, of all arcs or of those with the numbers `among`.
 
         With bursts, each arc is a two-state Markov chain (Gilbert's model) that starts in its stationary distribution.
         A resumed run replays the chain from round 0, so that checkpoints need not store it.
         """
-        arcs = self.graph.n_arcs
-        if not self.burst:
-            return _draws(seed, k, arcs, LOSSES) < self.loss
+        if self.burst:
+            lost = self._lost_in_bursts(seed, k)
+            return lost if among is None else lost[among]
+        return _draws(seed, k, np.arange(self.graph.n_arcs) if among is None else among, LOSSES) < self.loss
+
+    def _lost_in_bursts(self, seed: int, k: int) -> Array:
+        arcs = np.arange(self.graph.n_arcs)
         if self._chain is None or self._chain[0] != seed or self._chain[1] > k:
             self._chain = seed, 0, _draws(seed, 0, arcs, LOSSES) < self.loss
         _, known, lost = self._chain
@@ -90,8 +95,8 @@ class Unreliable(MixingMatrix):
         return lost
 
 
-def _draws(seed: int, k: int, count: int, step: int) -> Array:
-    return Key(seed, Purpose.NETWORK, k, np.arange(count), step).uniform(1)[:, 0]
+def _draws(seed: int, k: int, ids: Array, step: int) -> Array:
+    return Key(seed, Purpose.NETWORK, k, ids, step).uniform(1)[:, 0]
 
 
 def arcs_in(part: Graph, whole: Graph) -> Array:
@@ -102,24 +107,20 @@ def arcs_in(part: Graph, whole: Graph) -> Array:
 
 
 def failures(mixing: MixingMatrix, now: MixingMatrix, seed: int, k: int) -> Failures:
-    """Return the sleeping agents and lost messages of round k, whose mixing matrix is `now`.
-
-    An arc that a time-varying graph lacks in this round carries no message.
-    """
-    graph = mixing.graph
-    present = np.zeros(graph.n_arcs, bool)
-    present[arcs_in(now.graph, graph)] = True
+    """Return the sleeping agents and lost messages of round k, whose mixing matrix is `now`."""
+    arcs = arcs_in(now.graph, mixing.graph)
     if not isinstance(mixing, Unreliable):
-        return Failures(np.ones(graph.n_agents, bool), present, present)
+        every_arc = np.ones(len(arcs), bool)
+        return Failures(np.ones(now.graph.n_agents, bool), arcs, every_arc, every_arc)
     awake = mixing.awake(seed, k)
-    sent = present & awake[graph.tail]
-    return Failures(awake, sent, sent & ~mixing.lost(seed, k))
+    sent = awake[now.graph.tail]
+    return Failures(awake, arcs, sent, sent & ~mixing.lost(seed, k, arcs))
 
 
-def on_working_edges(now: MixingMatrix, whole: Graph, delivered: Array) -> MixingMatrix:
+def on_working_edges(now: MixingMatrix, delivered: Array) -> MixingMatrix:
     """Return the matrix of a round on the edges that deliver in both directions. It is still doubly stochastic."""
     graph = now.graph
-    works = (delivered & delivered[whole.reverse])[arcs_in(graph, whole)]
+    works = delivered & delivered[graph.reverse]
     part = Graph(graph.n_agents, graph.tail[works], graph.head[works], graph.name, connected=False)
     return MixingMatrix(part, now.weights[works], now.name)
 

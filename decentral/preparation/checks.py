@@ -9,7 +9,8 @@ import numpy as np
 from decentral import logs, problems
 from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, exchanges_mean
 from decentral.algorithms.base import Algorithm, compressor_of
-from decentral.algorithms.checks import declared, tolerates_failures
+from decentral.algorithms.checks import declared, is_edgewise, lost_abilities, tolerates_failures
+from decentral.algorithms.family import is_built_in
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.estimators.site_batches import has_site_batches
@@ -37,11 +38,10 @@ def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
             f'exchange = "mean" averages over all agents, and the graph is {graph.name}: give the graph '
             f'"complete:{graph.n_agents}", or exchange = "neighbors"'
         )
-    if graph.changes is not None and not tolerates_failures(method):
-        why = _why_static(method)
-        instead = '"d-psgd"' if method.floor else '"atc-tracking", which reaches the optimum as well'
+    if graph.changes is not None and not (tolerates_failures(method) or is_edgewise(method)):
         raise ConfigError(
-            f"{method.label} {why}, and {graph.name} changes from round to round: set algorithm.name = {instead}"
+            f"{method.label} {_why_static(method)}, and {graph.name} changes from round to round: "
+            f"{_for_failing_edges(method)}"
         )
     # A common model needs all agents in each mean, and a straggler would always miss the same matchings.
     needs_every_round = not method.changing or method.common or method.matchings
@@ -76,6 +76,28 @@ def check_weights(e: Experiment, method: Algorithm, weights: MixingMatrix) -> No
             f"{graph.name} has a hub with {graph.degree.max()} neighbors, which slows the mixing: "
             'graph.weights = "uniform" often needs fewer rounds on such graphs'
         )
+
+
+def tell_lost_abilities(e: Experiment, method: Algorithm) -> None:
+    """Say what a subclass with its own `round` does not inherit. That is a warning if it changes the iterates of this run."""
+    lost = lost_abilities(method)
+    if not lost or is_built_in(type(method)):
+        return
+    settings = ", ".join(f"{name} = {value!r}" for name, value in lost.items())
+    note = (
+        f"{method.label} has its own round, so it does not inherit {settings}. Set each that still holds in the class"
+    )
+    if "asynchronous" in lost and e.network.retransmit == "auto" and e.network.retransmits(method):
+        log.warning(f"{note}. Without asynchronous, it sends lost messages again")
+    else:
+        log.info(note)
+
+
+def _for_failing_edges(method: Algorithm) -> str:
+    """Return how to get a method that runs where edges fail or change."""
+    if "asynchronous" in lost_abilities(method):
+        return "set asynchronous = True in the class, if its own round still tolerates lost messages"
+    return 'set algorithm.name = "lt-admm-cc", "lead", "atc-tracking" or "d-psgd"'
 
 
 def _why_static(method: Algorithm) -> str:
@@ -116,15 +138,14 @@ def check_network(e: Experiment, method: Algorithm) -> None:
             f"with network.sleep = {e.network.sleep:g}, an agent of {method.label} could sleep through a delayed exchange that "
             "its partner applies: leave out algorithm.delay"
         )
-    if not (tolerates_failures(method) or e.network.delivers_all(method)):
+    if not (tolerates_failures(method) or is_edgewise(method) or e.network.delivers_all(method)):
         why = _why_static(method)
         remedy = "set network.retransmit = true"
         if e.network.sleep:
             given = f"network.sleep = {e.network.sleep:g}"
             remedy = "leave out network.sleep"
         raise ConfigError(
-            f"{given} makes edges fail, and {method.label} {why}: "
-            f'{remedy}, or set algorithm.name = "lt-admm", "lt-admm-cc", "atc-tracking" or "d-psgd"'
+            f"{given} makes edges fail, and {method.label} {why}: {remedy}, or {_for_failing_edges(method)}"
         )
 
 

@@ -45,7 +45,9 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
     def read_first() -> dict[str, Any]:
         nonlocal loaded
         data = read()
-        memory.check(e, graph.n_agents, graph.n_arcs, ranks.size, hosts.count(hosts[0]), data.dataset)
+        memory.check(
+            e, graph.n_agents, graph.n_arcs, ranks.size, hosts.count(hosts[0]), data.dataset, bool(graph.changes)
+        )
         if ranks.size == 1 or (see_same_files and data.is_on_disk):
             loaded = data
             return {"owner": data.owner, "split": data.split}

@@ -31,12 +31,13 @@ log = logs.Logger(__name__)
 def graph_and_weights(
     e: Experiment,
     ranks: Ranks,
-    check_memory: Callable[[int, float], None],
+    check_memory: Callable[[int, float, bool], None],
     make_graph: Callable[[Experiment], Graph] = build_graph,
 ) -> tuple[Graph, MixingMatrix]:
     """Build the graph and its mixing matrix. COLLECTIVE.
 
-    Rank 0 calls `check_memory` with the numbers of agents and arcs, before it builds the graph if they are known by then.
+    Rank 0 calls `check_memory` with the numbers of agents and arcs, and whether the graph changes. If the numbers are known
+    in advance, it also calls it before it builds the graph.
     """
     built: tuple[Graph, MixingMatrix] | None = None
 
@@ -44,10 +45,10 @@ def graph_and_weights(
         nonlocal built
         size = topologies.size(e.graph.topology, e.graph.agents, e.graph.params)
         if size:
-            check_memory(*size)
+            check_memory(*size, False)
         graph = make_graph(e)
-        if not size:
-            check_memory(graph.n_agents, graph.n_arcs)
+        if not size or graph.changes:
+            check_memory(graph.n_agents, graph.n_arcs, bool(graph.changes))
         # Refuse a wrong placement before the weights, which may take long.
         place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
         weights = build_mixing(e, graph)

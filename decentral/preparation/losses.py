@@ -137,5 +137,7 @@ def _data(
     hosts = ranks.hosts()
     data = sites.load(e, hashes, ranks, graph, placement)
     ranks_here = hosts.count(hosts[ranks.rank])
-    ranks.together(lambda: memory.check(e, graph.n_agents, graph.n_arcs, ranks.size, ranks_here, data.dataset))
+    ranks.together(
+        lambda: memory.check(e, graph.n_agents, graph.n_arcs, ranks.size, ranks_here, data.dataset, bool(graph.changes))
+    )
     return data

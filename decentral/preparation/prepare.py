@@ -408,6 +408,7 @@ def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
     method = checks.with_first_step(e, method)
     checks.check_graph(e, method, graph)
     checks.check_network(e, method)
+    checks.tell_lost_abilities(e, method)
     epochs.check_order(method, estimator)
     checks.check_batches(e, estimator)
     checks.check_sample_weights(e)
@@ -468,11 +469,11 @@ def _graph_and_weights(
     """
     hosts = ranks.hosts()
 
-    def check_memory(agents: int, arcs: float) -> None:
-        memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]))
+    def check_memory(agents: int, arcs: float, changes: bool) -> None:
+        memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]), changes=changes)
 
     if built := cache.graph_of_other_seed(e):
-        check_memory(built[0].n_agents, built[0].n_arcs)
+        check_memory(built[0].n_agents, built[0].n_arcs, False)
         return built
     graph, weights = communication.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
     old, old_weights = cache.reuse_graph(graph, weights)

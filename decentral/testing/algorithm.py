@@ -13,7 +13,7 @@ import numpy as np
 
 from decentral import algorithms, compressors
 from decentral.algorithms.base import compressor_of, require_algorithm
-from decentral.algorithms.checks import declared
+from decentral.algorithms.checks import declared, is_edgewise, tolerates_failures
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.schedule import Schedule
 from decentral.compressors.base import Blocks
@@ -25,6 +25,7 @@ from decentral.loop import Setup, rounds
 from decentral.metrics.names import TOLD
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.neighborhood.exchange import Exchange, Messages
+from decentral.neighborhood.unreliable import Unreliable
 from decentral.problems import Logistic, Problem
 from decentral.problems.quadratic import QuadraticLoss, random_quadratic
 from decentral.random import Key, Purpose
@@ -37,6 +38,8 @@ __all__ = ["Case", "ContractError", "check_algorithm", "on_blocks"]
 KINDS = ("agents", "known", "arcs", "samples")
 EXACT = 1e-20
 """The fraction of the initial ‖∇F(x̄)‖² that counts as zero."""
+LOSS = 0.1
+"""The share of lost messages with which a method is checked if it allows them."""
 
 
 # --- several blocks in one process ------------------------------------------------------------------------------------
@@ -283,7 +286,7 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
 
     Runs it on a small problem with six agents, and tests the declared state, determinism, independence of the
     placement and numbering of agents, work that is deferred to the next round, resuming from a checkpoint, single
-    precision and convergence.
+    precision and convergence. A method that allows failing edges is also run with lost messages.
 
     Args:
         algorithm: A class, an instance, a registered name, "package.module:Class" or "file.py:Class".
@@ -307,6 +310,10 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
     checks = _state, _deterministic, _layouts, _overlap, _resumes, _renumbering, _single_precision
     found = broken(checks, tuned, case, rounds)
     found += broken((_progress,), tuned, case, converges_in)
+    if not found and not tuned.common and (tolerates_failures(tuned) or is_edgewise(tuned)):
+        case.weights = Unreliable(case.weights, loss=LOSS)
+        found = broken((_layouts,), tuned, case, rounds) or broken((_progress,), tuned, case, converges_in)
+        found = [f"it declares that edges may fail, but with lost messages: {text}" for text in found]
     if found:
         raise ContractError(str(method.name), found)
 

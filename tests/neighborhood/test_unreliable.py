@@ -126,8 +126,8 @@ def test_a_search_is_not_reused_on_another_network():
 @pytest.mark.parametrize(
     ("algorithm", "keys", "reason"),
     [
-        ("lead", {}, "LEAD keeps variables of its neighbors.*leave out network.sleep"),
-        ("lead", {"network": {"loss": 0.3, "retransmit": False}}, "loss = 0.3 makes.*set network.retransmit = true"),
+        ("beer", {}, "BEER keeps variables of its neighbors.*leave out network.sleep"),
+        ("beer", {"network": {"loss": 0.3, "retransmit": False}}, "loss = 0.3 makes.*set network.retransmit = true"),
         ("extra", {"network": {"sleep": 0.1}}, "network.sleep = 0.1 makes edges fail"),
         ("fedavg", {}, "does not use the edges.*algorithm.clients"),
         ({"name": "pairs", "delay": True}, {}, "could sleep through a delayed exchange"),

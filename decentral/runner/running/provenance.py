@@ -93,7 +93,7 @@ def provenance(settings: Settings, setup: Setup, ranks: Ranks, hosts: list[str])
         gradients += setup.oracle.teaching.cost(len(setup.problem.public[0]), getattr(method, "distill_steps", 0))
     keys = [*method.cite, *([estimator.name] if estimator.name in known else [])]
     label = method.label
-    mark = RunRecord.of(marks.described(method, e.graph.topology))
+    mark = RunRecord.of(marks.described(method, e.graph.topology, setup.hood.has_failing_edges))
     if setup.problem.nonsmooth_term is not None:
         if mark.origin or "proximal" in vars(type(method)):  # A subclass does not take the name of its parent.
             label = method.proximal

@@ -48,7 +48,9 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
     if warning := binding_warning(kernels.threads, ranks):
         log.warning(warning)
     with host.single_threaded():
-        graph, weights = communication.graph_and_weights(experiment, ranks, memory.check_graph)
+        graph, weights = communication.graph_and_weights(
+            experiment, ranks, lambda agents, arcs, _: memory.check_graph(agents, arcs)
+        )
         communication.log_graph_file(experiment, graph)
         method = _checked_method(experiment, graph, d)
         if weights.masses is not None:
@@ -73,6 +75,7 @@ def _checked_method(experiment: Experiment, graph: Graph, d: int) -> Any:
     method, estimator = experiment.method()
     method = checks.with_needed_form(experiment, method, graph)
     checks.check_graph(experiment, method, graph)
+    checks.tell_lost_abilities(experiment, method)
     checks.check_variable_length(experiment, method, d)
     if graph.changes is not None and not method.changing:
         raise ConfigError(

@@ -1,0 +1,254 @@
+"""Methods on drawn changing graphs, with lost messages and sleeping agents. DECENTRAL_GRAPHS=COUNT draws more."""
+
+import json
+import os
+from dataclasses import dataclass
+from itertools import combinations
+
+import numpy as np
+import pytest
+
+import decentral
+from decentral import compressors
+from decentral.algorithms import LEAD, LTADMM, NIDS, DynaCOLD
+from decentral.errors import ConfigError
+from decentral.experiment import memory
+from decentral.neighborhood.ranks import Ranks
+from decentral.testing.components import ContractError
+from tests.all_cases import covering
+from tests.support import arc_loop
+
+ROUNDS = 14
+SEEDS = range(int(os.environ.get("DECENTRAL_GRAPHS", "4")))
+NETWORKS = [
+    {},
+    {"sleep": 0.3},
+    {"loss": 0.3, "retransmit": False},
+    {"loss": 0.2, "burst": 2, "sleep": 0.2, "retransmit": False},
+]
+TOP_TWO = {"compressor": {"name": "top-k", "k": 2}}
+MIXING = {"step_size": 0.1, "mixing_step": 0.6}
+ADMM = {"step_size": 0.1, "dual_step": 0.02, "relaxation": 0.6, "local_steps": 2}
+
+
+class OwnRound(LEAD):
+    def round(self, s, k, hood, oracle):
+        return super().round(s, k, hood, oracle)
+
+
+METHODS = {
+    "lead": MIXING | {"reference_step": 0.7},
+    "cedas": MIXING | {"reference_step": 0.7},
+    "cold": MIXING,
+    "choco-sgd": MIXING,
+    "nids": MIXING,
+    "exact-diffusion": MIXING,
+    OwnRound: MIXING | {"reference_step": 0.7},
+    "lt-admm": ADMM,
+    "lt-admm-cc": ADMM | {"reference_step": 0.7},
+}
+UNCOMPRESSED = "nids", "exact-diffusion", "lt-admm"
+
+
+@dataclass
+class Drawn:
+    """Sites of five columns, and a list of rounds whose edges form a connected graph."""
+
+    sites: list
+    edges: list
+    network: dict
+    seed: int
+
+    @classmethod
+    def of(cls, seed):
+        rng = np.random.default_rng(seed)
+        agents, period = int(rng.integers(4, 9)), int(rng.integers(2, 6))
+        edges = [{pair for pair in combinations(range(agents), 2) if rng.random() < 0.15} for _ in range(period)]
+        for i in range(1, agents):
+            edges[rng.integers(period)].add((int(rng.integers(i)), i))
+        edges.insert(int(rng.integers(period)), set())
+        weighted = [[[i, j, rng.uniform(0.3, 1) / agents] for i, j in sorted(pairs)] for pairs in edges]
+        sites = [(rng.normal(size=(6, 5)), rng.normal(size=6)) for _ in range(agents)]
+        return cls(sites, weighted, NETWORKS[seed % len(NETWORKS)], seed)
+
+    def configured(self, name, folder, compressor, /, **keys):
+        path = folder / "rounds.json"
+        path.write_text(json.dumps(self.edges))
+        method = {"name": name, "estimator": "full"} | METHODS[name] | ({} if name in UNCOMPRESSED else compressor)
+        problem = {"name": "least-squares", "l2": 0.0, "precondition": False}
+        X, y = map(np.concatenate, zip(*self.sites, strict=True))
+        data = X, y, np.repeat(np.arange(len(self.sites)), 6)
+        keys |= {"graph": str(path), "data": data, "network": self.network, "seed": self.seed}
+        return decentral.configure(algorithm=method, problem=problem, **keys)
+
+    def rounds(self, setup):
+        """Return the listed rounds, with the failures that the run has drawn."""
+        arcs = list(zip(setup.graph.tail.tolist(), setup.graph.head.tolist(), strict=True))
+        rounds = []
+        for k in range(ROUNDS):
+            weights = {arc: w for i, j, w in self.edges[k % len(self.edges)] for arc in ((i, j), (j, i))}
+            rounds.append(arc_loop.Round(weights, [True] * len(self.sites), set()))
+            if self.network:
+                rounds[k].awake = setup.weights.awake(self.seed, k)
+                rounds[k].lost = {arcs[a] for a in np.flatnonzero(setup.weights.lost(self.seed, k))}
+        return rounds
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("name", METHODS)
+def test_the_iterates_are_those_of_a_loop_over_agents_and_arcs(name, seed, tmp_path):
+    drawn = Drawn.of(seed)
+    setup = decentral.setup(drawn.configured(name, tmp_path, TOP_TWO, rounds=ROUNDS), ranks=Ranks(), optimum=False)
+    *_, (_, state) = decentral.rounds(setup, ROUNDS)
+    rounds = drawn.rounds(setup)
+    compress = np.copy if name in UNCOMPRESSED else arc_loop.largest_two
+    if "dual_step" in METHODS[name]:
+        every_arc = {arc for now in rounds for arc in now.weights}
+        expected = arc_loop.admm(drawn.sites, rounds, every_arc, compress, **METHODS[name])
+    else:
+        expected = arc_loop.gossip(name, drawn.sites, rounds, compress, **METHODS[name])
+    np.testing.assert_allclose(state.x, expected, atol=1e-12)
+
+
+def resumes_with_the_same_bits(name, seed, folder, ranks):
+    """Run half of the rounds in one process and the others on the ranks, and compare with one process."""
+
+    def run(rounds, label, on, resume=False):
+        keys = {"rounds": rounds, "name": label, "out": str(shared)}
+        e = Drawn.of(seed).configured(name, folder, {"compressor": "quantize:4"}, **keys)
+        return decentral.run(e, resume=resume, ranks=on)
+
+    shared = ranks.share(lambda: str(folder))
+    if ranks.rank == 0:
+        run(ROUNDS // 2, "resumed", Ranks())
+    resumed = run(ROUNDS, "resumed", ranks, resume=True)
+    if ranks.rank == 0:
+        straight = run(ROUNDS, "straight", Ranks())
+        np.testing.assert_array_equal(resumed.x, straight.x)
+        assert resumed.row["wire_bytes"] == straight.row["wire_bytes"]
+
+
+@pytest.mark.parametrize(("name", "seed"), covering(METHODS, SEEDS))
+def test_a_resumed_run_has_the_same_bits(name, seed, tmp_path):
+    resumes_with_the_same_bits(name, seed, tmp_path, Ranks())
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("name", METHODS)
+def test_ranks_have_the_same_bits(name, seed, tmp_path):
+    resumes_with_the_same_bits(name, seed, tmp_path, Ranks.start())
+
+
+def job(algorithm, graph="one-peer:8", **keys):
+    return {"algorithm": algorithm, "graph": graph, "problem": {"name": "quadratic", "d": 4}} | keys
+
+
+@pytest.mark.parametrize(
+    ("name", "keys"),
+    [
+        ("lead", {"graph": "matchings:6"}),
+        ("cedas", {"graph": "ring:6", "network": {"sleep": 0.3}}),
+        ("cold", {"graph": "ring:6", "network": {"loss": 0.3, "retransmit": False}}),
+    ],
+)
+def test_a_variant_with_searched_step_sizes_is_exact(name, keys, tmp_path, short_search):
+    keys = keys | {"rounds": 2000, "target": {"grad_norm_sq_worst": 1e-16}, "out": str(tmp_path)}
+    outcome = decentral.run(job({"name": name, "compressor": "quantize:4"}, **keys))
+    assert outcome.status == "target" and outcome.record["sources"]["step_size"][0] == "search"
+    assert "on changing edges" in outcome.record["variant"]
+
+
+@pytest.mark.parametrize("network", [{}, {"loss": 0.3}])
+def test_a_static_graph_with_retransmission_is_no_variant(network, tmp_path):
+    method = {"name": "lead"} | METHODS["lead"]
+    outcome = decentral.run(job(method, "ring:6", network=network, rounds=5, out=str(tmp_path)), try_remedies=False)
+    assert not outcome.record["variant"] and outcome.record.get("retransmits", False) == bool(network)
+
+
+@pytest.mark.parametrize(
+    "name", [name for name in compressors.NAMES if name != "auto" and not compressors.load(name).varying]
+)
+def test_every_compressor_keeps_both_ends_of_an_arc_in_step(name):
+    compressor = {"name": name} | ({"k": 2} if name.endswith(("-k", "-k-quantize")) and name != "block-top-k" else {})
+    method = {"name": "lead", "compressor": compressor} | METHODS["lead"]
+    setup = decentral.setup(job(method, "ring:4,active=0.3", rounds=ROUNDS), optimum=False)
+    *_, (_, state) = decentral.rounds(setup, ROUNDS)
+    assert state.h.sent.any() and np.abs(state.dual.sum(axis=0)).max() < 1e-12
+    np.testing.assert_array_equal(state.h.heard, state.h.sent[setup.graph.reverse])
+
+
+@pytest.mark.parametrize("name", ["lead", "lt-admm", "lt-admm-cc"])
+def test_a_round_encodes_only_the_arcs_that_it_uses(name, monkeypatch):
+    setup = decentral.setup(job({"name": name} | METHODS[name], "matchings:16", rounds=3), optimum=False)
+    rows, encode = set(), setup.hood._encode
+    monkeypatch.setattr(setup.hood, "_encode", lambda kind, c, v, *rest: rows.add(len(v)) or encode(kind, c, v, *rest))
+    list(decentral.rounds(setup, 3))
+    assert rows == {16}
+
+
+def test_the_memory_check_counts_the_references_of_all_arcs(monkeypatch):
+    """One reference for each of the 40 · 39 arcs, at both ends, takes 5 MB. A round doubles that."""
+    keys = {"problem": {"name": "least-squares"}, "data": (np.eye(80, 200), np.linspace(0, 1, 80)), "rounds": 2}
+    method = {"name": "lead"} | METHODS["lead"]
+    monkeypatch.setattr(memory, "available_memory", lambda: 8e6)
+    decentral.setup(job(method, "complete:40") | keys, optimum=False)
+    for changes in {"graph": "matchings:40"}, {"graph": "complete:40", "network": {"sleep": 0.1}}:
+        with pytest.raises(ConfigError, match="most of it for the state"):
+            decentral.setup(job(method) | keys | changes, optimum=False)
+
+
+class FalseClaim(LEAD):
+    changing = True
+
+
+class NeedsAllEdges(NIDS):
+    changing = True
+
+    def round(self, s, k, hood, oracle):
+        s.x += 0.01 * (hood.degree - hood.whole.degree)
+        return super().round(s, k, hood, oracle)
+
+
+class ReadsReferences(DynaCOLD):
+    edgewise = True
+
+
+@pytest.mark.parametrize(
+    ("method", "reason"),
+    [
+        (FalseClaim, "would read what was not sent"),
+        (ReadsReferences, "each arc has a reference of its own"),
+        (NeedsAllEdges, "declares an exact method"),
+    ],
+)
+def test_a_false_claim_is_found(method, reason):
+    with pytest.raises(ContractError, match=f"with lost messages.*{reason}"):
+        decentral.check_algorithm(method)
+    if method is not NeedsAllEdges:
+        with pytest.raises(ConfigError, match=reason):
+            list(decentral.rounds(decentral.setup(job({"name": method}), formulas=True, optimum=False), 1))
+
+
+class Forgetful(LTADMM):
+    def round(self, s, k, hood, oracle):
+        return super().round(s, k, hood, oracle)
+
+
+class Mindful(Forgetful):
+    asynchronous = True
+
+
+def test_a_subclass_is_told_what_it_loses():
+    def said(name, **keys):
+        lines = []
+        decentral.setup(job({"name": name} | ADMM, **keys), optimum=False, say=lambda *line: lines.append(str(line)))
+        return " ".join(line for line in lines if "inherit" in line)
+
+    note = said(Forgetful, graph="ring:4")
+    assert "asynchronous = True, step_units = (), takes_masses = True" in note and "lost messages" not in note
+    assert "sends lost messages again" in said(Forgetful, graph="ring:4", network={"loss": 0.1})
+    with pytest.raises(ConfigError, match="set asynchronous = True in the class"):
+        said(Forgetful)
+    assert "asynchronous" not in said(Mindful, network={"loss": 0.1})
+    assert not said("lt-admm")
