@@ -93,6 +93,8 @@ class Graph:
         GraphError: If an arc is out of range, duplicated, a self-loop or lacks its opposite, or the graph is disconnected.
     """
 
+    positions: NDArray[np.float64] | None = None
+    changes: Callable[[Any], Any] | None = None  # from a MixingMatrix to a MixingMatrix
     note = ""
     """A remark about the source of the graph, shown as a warning."""
     ignores_weights = False
@@ -158,21 +160,30 @@ class Graph:
             i, j = _first(tails, heads, unpaired)
             raise GraphError(f'graph "{name}" has the arc {i}→{j} but not {j}→{i}; give both')
 
-        self.n_agents, self.n_arcs, self.name = n, int(code.size), name
-        self.ids: Ints = np.arange(n)
-        self.tail, self.head, self.reverse = tails, heads, reverse.astype(np.int64)
-        self.degree = np.bincount(tails, minlength=n).astype(np.int64)
-        self.ptr = np.concatenate([[0], np.cumsum(self.degree)]).astype(np.int64)
+        self._set_arcs(n, tails, heads, reverse, name)
         self.positions = None if positions is None else np.asarray(positions, np.float64)
         if self.positions is not None and self.positions.shape != (n, 2):
             raise GraphError(f'graph "{name}" has positions of shape {self.positions.shape}; give ({n}, 2)')
-        self.changes: Callable[[Any], Any] | None = None  # from a MixingMatrix to a MixingMatrix
         missing = np.flatnonzero(self.distances(0) < 0) if connected else np.empty(0)
         if missing.size:
             raise GraphError(
                 f'graph "{name}" is not connected: {n - missing.size} of {n} agents can be reached from '
                 f"agent 0, agent {missing[0]} cannot; add edges, or use another seed or a larger degree"
             )
+
+    def _set_arcs(self, n_agents: int, tail: Ints, head: Ints, reverse: Ints, name: str) -> None:
+        self.n_agents, self.n_arcs, self.name = n_agents, len(tail), name
+        self.ids: Ints = np.arange(n_agents)
+        self.tail, self.head, self.reverse = tail, head, reverse
+        self.degree = np.bincount(tail, minlength=n_agents)
+        self.ptr = np.zeros(n_agents + 1, np.int64)
+        self.degree.cumsum(out=self.ptr[1:])
+
+    def _part(self, arcs: Ints, name: str) -> Graph:
+        """Return the graph of all agents and the ascending `arcs`, which include their opposites. Nothing is checked."""
+        part = Graph.__new__(Graph)
+        part._set_arcs(self.n_agents, self.tail[arcs], self.head[arcs], arcs.searchsorted(self.reverse[arcs]), name)
+        return part
 
     @classmethod
     def from_networkx(cls, graph: NetworkXGraph, name: str | None = None, order: str = "natural") -> Graph:
@@ -259,7 +270,11 @@ class Graph:
 
     def arcs_between(self, tail: Ints, head: Ints) -> Ints:
         """Return the numbers of the arcs from `tail` to `head`, which must exist."""
-        return np.searchsorted(self.tail * self.n_agents + self.head, tail * self.n_agents + head)
+        return self._arc_codes.searchsorted(tail * self.n_agents + head)
+
+    @cached_property
+    def _arc_codes(self) -> Ints:
+        return self.tail * self.n_agents + self.head
 
     def neighbors(self, agent: int) -> Ints:
         """Return the sorted neighbors of an agent."""

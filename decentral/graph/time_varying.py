@@ -14,7 +14,6 @@ from functools import cached_property
 import numpy as np
 
 from decentral.errors import GraphError
-from decentral.graph.graph import Graph
 from decentral.graph.weights import MixingMatrix
 from decentral.random import Key, Purpose
 from decentral.state import Array
@@ -38,10 +37,10 @@ class Changing(MixingMatrix):
 
     def at(self, k: int) -> MixingMatrix:
         pairs, weights = self.edges(k)
-        n, (i, j) = self.graph.n_agents, pairs.T
-        tail, head = np.concatenate((i, j)), np.concatenate((j, i))
-        graph = Graph(n, tail, head, f"{self.graph.name} in round {k}", connected=False)
-        return MixingMatrix(graph, np.concatenate((weights, weights))[np.argsort(tail * n + head)], self.name)
+        forward = self.graph.arcs_between(pairs[:, 0], pairs[:, 1])
+        arcs = np.concatenate((forward, self.graph.reverse[forward]))
+        order = arcs.argsort()
+        return self._on_arcs(arcs[order], np.concatenate((weights, weights))[order], f"{self.graph.name} in round {k}")
 
     @property
     def rate(self) -> float:
@@ -61,12 +60,12 @@ class Repeated(Changing):
     """A periodic sequence of rounds, each with its own edges and weights."""
 
     def __init__(self, weights: MixingMatrix, given: Sequence[Edges], name: str = "its own") -> None:
-        graph, n = weights.graph, weights.graph.n_agents
+        graph = weights.graph
         _check_default_weights(weights)
         period = len(given)
         pairs, w = (np.concatenate(parts) for parts in zip(*given, strict=True))
         low, high = np.sort(pairs, axis=1).T
-        arcs = np.searchsorted(graph.tail * n + graph.head, low * n + high)
+        arcs = graph.arcs_between(low, high)
         mean = np.bincount(arcs, w / period, minlength=graph.n_arcs)
         super().__init__(graph, mean + mean[graph.reverse], name)
         self.given, self.period, self.sent = given, period, 2 * len(pairs) / period
@@ -130,8 +129,9 @@ class Active(Changing):
         self.ahead = np.flatnonzero(graph.tail < graph.head)
 
     def edges(self, k: int) -> Edges:
-        active = Key(self.seed, Purpose.GRAPH, k, np.arange(len(self.ahead))).uniform(1)[:, 0] < self.p
-        return self.graph.edges[active], self.always.weights[self.ahead[active]]
+        draws = Key(self.seed, Purpose.GRAPH, k, np.arange(len(self.ahead))).uniform(1)[:, 0]
+        active = np.flatnonzero(draws < self.p)
+        return self.graph.edges.take(active, axis=0), self.always.weights[self.ahead[active]]
 
     @property
     def rate(self) -> float:

@@ -44,9 +44,6 @@ class MixingMatrix:
 
     Attributes:
         weights: The weights as float64, shape (M,). Without masses, they are bitwise equal on the two arcs of an edge.
-        self_weights: The diagonal w_ii as float64, shape (N,).
-        sent: The average number of messages in a round.
-        most: The largest number of messages that one agent sends in a round.
         period: The number of rounds after which the matrices repeat, or 0 if they never do. See `time_varying`.
         exact: The number of rounds after which a time-varying graph reaches exact consensus, up to rounding. It is None
             if that never happens, and for a static graph.
@@ -82,9 +79,22 @@ class MixingMatrix:
         ):  # Exactly equal on both arcs, so that what an edge adds at one end it takes away at the other.
             w = 0.5 * (w + w[graph.reverse])
         self.weights: Floats = w
-        self.self_weights: Floats = 1.0 - sums(graph, self.weights)
         self.graph, self.name = graph, name
-        self.sent, self.most = float(graph.n_arcs), int(graph.degree.max())
+
+    @cached_property
+    def self_weights(self) -> Floats:
+        """The diagonal w_ii as float64, shape (N,)."""
+        return 1.0 - sums(self.graph, self.weights)
+
+    @cached_property
+    def sent(self) -> float:
+        """The average number of messages in a round."""
+        return float(self.graph.n_arcs)
+
+    @cached_property
+    def most(self) -> int:
+        """The largest number of messages that one agent sends in a round."""
+        return int(self.graph.degree.max())
 
     def at(self, k: int) -> MixingMatrix:
         """Return W_k, the mixing matrix of round k."""
@@ -92,9 +102,18 @@ class MixingMatrix:
 
     def among(self, who: NDArray[np.bool_]) -> MixingMatrix:
         """Return the matrix that keeps only the edges between the agents in the boolean mask `who`, shape (N,)."""
-        graph, both = self.graph, who[self.graph.tail] & who[self.graph.head]
-        part = type(graph)(graph.n_agents, graph.tail[both], graph.head[both], graph.name, connected=False)
-        return MixingMatrix(part, self.weights[both], self.name, self.masses)
+        arcs = np.flatnonzero(who[self.graph.tail] & who[self.graph.head])
+        return self._on_arcs(arcs, self.weights[arcs], self.graph.name)
+
+    def _on_arcs(self, arcs: NDArray[np.int64], weights: Floats, graph_name: str) -> MixingMatrix:
+        """Return the matrix with `weights` on the ascending `arcs` of the graph, and none on the others.
+
+        A round calls this, so nothing is checked: `arcs` must include their opposites, with matching weights.
+        """
+        part = MixingMatrix.__new__(MixingMatrix)
+        part.graph = self.graph._part(arcs, graph_name)
+        part.weights, part.name, part.masses = weights, self.name, self.masses
+        return part
 
     def apply(self, x: NDArray[Any]) -> NDArray[Any]:
         """Return W x for x of shape (N, d), computed as x_i + Σ_j w_ij (x_j − x_i) and summed in arc order.

@@ -13,7 +13,7 @@ from decentral import algorithms, loop
 from decentral.algorithms.base import PLAIN
 from decentral.errors import GraphError
 from decentral.estimators import Full, Oracle
-from decentral.graph import mixing
+from decentral.graph import Graph, mixing
 from decentral.loop import Setup
 from decentral.neighborhood import HEADER, InProcess
 from decentral.state import kinds
@@ -175,3 +175,16 @@ def test_what_does_not_fit_is_refused() -> None:
     ):
         with pytest.raises(GraphError, match=message):
             topologies.changing.given(rounds)
+
+
+@pytest.mark.parametrize("spec", SPECS)
+def test_a_round_has_the_arrays_of_a_checked_graph_and_checks_nothing(spec: str, monkeypatch: Any) -> None:
+    w = weights_of(spec)
+    with monkeypatch.context() as patch:
+        patch.delattr(Graph, "__init__")
+        rounds = [w.at(k).graph for k in range(6)]
+    for k, graph in enumerate(rounds):
+        i, j = w.edges(k)[0].T
+        checked = Graph(w.graph.n_agents, np.append(i, j), np.append(j, i), connected=False)
+        for name in ("tail", "head", "reverse", "degree", "ptr", "ids"):
+            np.testing.assert_array_equal(getattr(graph, name), getattr(checked, name), strict=True)
