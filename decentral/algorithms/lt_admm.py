@@ -147,13 +147,16 @@ def correction_of(penalty: float, s: Any, k: int, hood: Neighborhood) -> Agents:
     return blend(-1.0, s.total, 0.0, s.total, penalty * hood.whole.degree, s.x)
 
 
+def edge_messages(penalty: float, s: Any, hood: Neighborhood) -> Array:
+    """(4): m_ij = z_ij − 2ρ x_i, on the arcs of this round."""
+    x = hood.spread(s.x)
+    return blend(-2 * penalty, x, 0.0, x, 1.0, s.z, hood.slots, out=x)
+
+
 def relax_edges(s: Any, m: Array, alpha: float, hood: Neighborhood) -> None:
     """(5): z_ij ← (1 − α) z_ij − α m_ji, on the arcs on which m_ji has arrived."""
-    before = hood.in_use(s.z)
-    with hood.updating(s.z) as z:
+    with hood.updating(s.z, total=s.total) as z:
         blend(1 - alpha, z, -alpha, m, out=z)
-    if hood.by_edge:
-        s.total += hood.total(np.subtract(z, before, out=before))
 
 
 def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> None:
@@ -291,6 +294,6 @@ class LTADMM(Algorithm):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rho, alpha = self.penalty, self.relaxation
         local_training(self, s, lambda: correction_of(rho, s, k, hood), k, hood, oracle)  # (1), (2), (3)
-        sending = hood.start(hood.along_arcs(PLAIN, hood.in_use(s.z), k, minus=hood.spread(2 * rho * s.x)))  # (4)
+        sending = hood.start(hood.along_arcs(PLAIN, edge_messages(rho, s, hood), k))  # (4)
         hood.later(lambda: relax_edges(s, hood.finish(sending), alpha, hood))  # (5)
         return s

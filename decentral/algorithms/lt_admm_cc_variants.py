@@ -8,7 +8,14 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.lt_admm import correction_of, edge_correction, first_total, local_training, relax_edges
+from decentral.algorithms.lt_admm import (
+    correction_of,
+    edge_correction,
+    edge_messages,
+    first_total,
+    local_training,
+    relax_edges,
+)
 from decentral.algorithms.lt_admm_cc_edges import EdgeForm, Keys, State, has_last_term, take_estimate, update_edges
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
@@ -82,7 +89,7 @@ class FormD(EdgeForm):
         assert s.s is not None and s.r is not None
         replica = s.r
         local_training(method, s, lambda: correction_of(rho, s, k, hood), k, hood, oracle)  # (1), (2)
-        m_out = hood.in_use(s.z) - hood.spread(2 * rho * s.x)
+        m_out = edge_messages(rho, s, hood)
         with hood.updating(s.s, sent=True) as reference:
             message = hood.along_arcs(method.compressor, m_out, k, minus=reference, step=eta)
         del m_out, message.estimate

@@ -79,7 +79,7 @@ def state_vectors(method: Any, agents: int, arcs: float, ranks: int, edges_fail:
     arrays = kinds(method)
     references = min(agents, own + arcs / ranks)
     if edges_fail and is_edgewise(method):
-        references = 2 * arcs / ranks  # Both ends of an arc hold its reference.
+        references = min(arcs, 2 * arcs / ranks)  # The ranks at both ends of an arc hold its reference.
     vectors = arrays.count("agents") * own + arrays.count("known") * references
     return vectors + arrays.count("arcs") * arcs / ranks
 

@@ -126,12 +126,18 @@ class Active(Changing):
         graph = weights.graph
         super().__init__(graph, p * weights.weights, weights.name)
         self.p, self.seed, self.always, self.sent = p, seed, weights, p * graph.n_arcs
-        self.ahead = np.flatnonzero(graph.tail < graph.head)
+        forward = np.flatnonzero(graph.tail < graph.head)
+        self._edge_numbers = np.arange(len(forward))
+        self._edge_of_arc = forward.searchsorted(np.minimum(np.arange(graph.n_arcs), graph.reverse))
+
+    def at(self, k: int) -> MixingMatrix:
+        is_active = Key(self.seed, Purpose.GRAPH, k, self._edge_numbers).uniform(1)[:, 0] < self.p
+        (arcs,) = is_active[self._edge_of_arc].nonzero()
+        return self._on_arcs(arcs, self.always.weights[arcs], f"{self.graph.name} in round {k}")
 
     def edges(self, k: int) -> Edges:
-        draws = Key(self.seed, Purpose.GRAPH, k, np.arange(len(self.ahead))).uniform(1)[:, 0]
-        active = np.flatnonzero(draws < self.p)
-        return self.graph.edges.take(active, axis=0), self.always.weights[self.ahead[active]]
+        now = self.at(k)
+        return now.graph.edges, now.weights[now.graph.tail < now.graph.head]
 
     @property
     def rate(self) -> float:

@@ -77,8 +77,11 @@ class Encoding(LocalOperations):
             NonFiniteError: If a row holds NaN or infinity.
         """
         if isinstance(minus, ArcReferences):
-            message = self._encode("arcs", compressor, self.spread(v), k, stream, self.in_use(minus.sent), t)
-            return ArcDifferences("arcs", message.payload, compressor, message.d, message.dtype, k, stream)
+            references = minus.rows.take(self.heard_slots, axis=0)
+            payload = self._encode("arcs", compressor, self.spread(v), k, stream, references[: self.m], t).payload
+            message = ArcDifferences("arcs", payload, compressor, v.shape[1], v.dtype, k, stream)
+            message.references = references
+            return message
         return self._encode("agents", compressor, v, k, stream, minus if minus is None else minus[: self.n], t)
 
     def along_arcs(

@@ -373,17 +373,23 @@ class Exchanges(Traffic):
         return rows if then is None else then(rows)
 
     def _advance_arcs(
-        self, message: Message, received: Blocks, u: ArcReferences, step: float, then: Then | None
+        self, message: ArcDifferences, received: Blocks, u: ArcReferences, step: float, then: Then | None
     ) -> Any:
         """Do what `_read` does, for the references of the arcs of this round in both directions."""
-        incoming = _joined(message.payload, received).take(self.reverse, axis=0)
-        estimates = []
-        for payload, references in (message.payload, u.sent), (incoming, u.heard):
-            rows = self.in_use(references)
-            estimates.append(message.compressor.advance(payload, rows, step))
-            references[self.slots] = rows
-        result: Any = ArcEstimates(*estimates)
-        return result if then is None else then(result)
+        compressor, references = message.compressor, message.references
+        terms = None
+        if self.m and _function_of(then) is LocalOperations.disagreement:  # Each arc is a sum of one term.
+            sums = self.give(np.arange(self.m + 1)), self.reverse, self.weights
+            terms = compressor.mix(((0, message.payload), *received), message.d, message.dtype, references, step, sums)
+        result: Any
+        if terms is not None:
+            result = self.total(terms)
+        else:
+            result = ArcEstimates(compressor.advance(_joined(message.payload, received), references, step))
+            if then is not None:
+                result = then(result)
+        u.rows[self.heard_slots] = references
+        return result
 
     def _decode_sent(self, message: Message, payload: Array, senders: Array, u: Array | None, step: float) -> Array:
         """Decode only the rows that were sent. The others count as zeros, which not every compressor can encode."""
@@ -407,7 +413,7 @@ class Exchanges(Traffic):
     ) -> Array | None:
         """Do what `_read` does without a copy of all payloads. Return None and do nothing if that is not possible."""
         compressor = message.compressor
-        which = getattr(then, "__func__", None)
+        which = _function_of(then)
         if which in (LocalOperations.disagreement, LocalOperations.laplacian):
             weights = self.weights if which is LocalOperations.disagreement else None
             sums = compressor.mix(blocks, message.d, message.dtype, u, step, (self.ptr, self.head, weights))
@@ -461,6 +467,11 @@ class Exchanges(Traffic):
     ) -> Callable[[], dict[int, Array]]:
         """Start to swap the messages whose partners are on other ranks. Both dictionaries are by the sender's global id."""
         return lambda: {}
+
+
+def _function_of(then: Then | None) -> Any:
+    """Return the function of a bound method, or None."""
+    return getattr(then, "__func__", None)
 
 
 def _is_by_agent(messages: Messages) -> bool:

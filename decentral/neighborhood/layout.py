@@ -56,6 +56,7 @@ class Layout:
         failed: Two index arrays of local arcs i→j: those whose message does not reach j, and those on which none arrives
             from j. It is None unless the layout keeps failed arcs (`Neighborhood.asynchronous`).
         slots: With `Turns.by_edge`, the row that each local arc has in the state, shape (m,). It is None outside a round.
+        heard_slots: The same for the arcs of `heard`.
     """
 
     def __init__(self, now: MixingMatrix, placement: Array, rank: int, dtype: Any, give: Callable[[Array], Any]):
@@ -87,16 +88,22 @@ class Layout:
         if now.masses is not None:
             self.masses = give(now.masses[self.agents, None].astype(dtype))
         self.slots: Array | None = None
+        self.heard_slots: Array | None = None
         # These ids select the random streams of the compressors.
         self._ids = {"agents": give(self.agents), "arcs": give(self.arcs), "nobody": give(np.array([graph.n_agents]))}
         self._exchanges: dict[Any, Any] = {}  # It has an `Exchange` for each form of messages.
 
     def place_within(self, whole: Layout, give: Callable[[Array], Any]) -> None:
-        """Set `slots`, given the layout of all edges that ever occur."""
+        """Set `slots` and `heard_slots`, given the layout of all edges that ever occur."""
         graph = self.now.graph
         numbers = arcs_in(graph, whole.now.graph)[self.arcs]
         self._ids["arcs"] = give(numbers)
-        self.slots = self._ids["arcs"] if whole.n == graph.n_agents else give(np.searchsorted(whole.arcs, numbers))
+        self.slots = self.heard_slots = self._ids["arcs"]
+        if whole.n < graph.n_agents:
+            slots = self.slots = give(np.searchsorted(whole.arcs, numbers))
+            self.heard_slots = np.empty_like(slots, shape=len(self.heard))
+            self.heard_slots[: self.m] = slots
+            self.heard_slots[self.reverse] = whole.reverse[slots]
 
 
 def _peers(rank: int, tail: Array, to: Array, owners: Array) -> list[Peer]:

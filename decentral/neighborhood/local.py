@@ -19,6 +19,12 @@ class LocalOperations(Turns):
         """Return a view of the local rows of the known rows x, shape (n, d)."""
         return x[: self.n]
 
+    def own_rows(self, kind: str, rows: Array) -> Array:
+        """Return a view of an array of a state, without its copies of the rows of other ranks."""
+        if kind == "known":
+            return self.own(rows)
+        return rows[: self.m] if kind == "arcs" else rows
+
     def zeros_known(self, x: Agents) -> Known:
         """Return zeros for the local and halo agents, shape (n + g, d), with the width and type of x."""
         return self._as_references(self._zeros_known(x))
@@ -29,21 +35,26 @@ class LocalOperations(Turns):
     def _as_references(self, x: Known) -> Any:
         """Return known rows as they are, or as a reference for each arc if the method needs that on these edges."""
         if self.by_edge and not self.asynchronous:
-            return ArcReferences(self.spread(x), self.heads(x))
+            senders = np.empty_like(self.tail, shape=len(self.heard))
+            senders[: self.m] = self.tail
+            senders[self.reverse] = self.head
+            return ArcReferences(np.take(x, senders, axis=0))
         return x
 
-    def in_use(self, z: Arcs) -> Array:
-        """Return the rows of a state's arcs that the current round uses. That is z itself unless `by_edge` is set."""
-        return z if self.slots is None else z.take(self.slots, axis=0)
-
     @contextmanager
-    def updating(self, z: Arcs, sent: bool = False) -> Iterator[Array]:
-        """Yield `in_use(z)`, and keep its changes where a message arrives, as `unless_lost` does for `received` or `sent`."""
-        rows = self.in_use(z)
+    def updating(self, z: Arcs, sent: bool = False, total: Agents | None = None) -> Iterator[Array]:
+        """Yield the rows of z that the round uses. Keep their changes as `unless_lost` does for `received` or `sent`.
+
+        With `by_edge`, the changes are also added to `total`, which is the sum of z over all arcs of each agent.
+        """
+        rows = z if self.slots is None else z.take(self.slots, axis=0)
+        before = None if total is None else rows.copy()
         with self.unless_lost([] if sent else [rows], [rows] if sent else []):
             yield rows
         if self.slots is not None:
             z[self.slots] = rows
+        if total is not None:
+            total += self.total(np.subtract(rows, before, out=before))
 
     def zeros_arcs(self, x: Agents) -> Arcs:
         """Return zeros for the local arcs, shape (m, d), with the width and type of x."""
@@ -92,9 +103,10 @@ class LocalOperations(Turns):
 
     def _differences(self, x: Known | ArcReferences | ArcEstimates, weights: Array | None) -> Agents:
         if isinstance(x, ArcReferences):
-            x = ArcEstimates(self.in_use(x.sent), self.in_use(x.heard))
+            x = ArcEstimates(x.rows.take(self.heard_slots, axis=0))
         if isinstance(x, ArcEstimates):
-            apart = x.sent - x.heard
+            apart = x.rows.take(self.reverse, axis=0)
+            np.subtract(x.rows[: self.m], apart, out=apart)
             if weights is not None:
                 apart *= weights[:, None]
             return self.total(apart)

@@ -306,7 +306,7 @@ class MPINeighborhood(Neighborhood):
             )
 
     def collect(self, kind: str, rows: Array, sizes: Array | None = None) -> Array | None:
-        rows = self.take(self.own(rows) if kind == "known" else rows)
+        rows = self.take(self.own_rows(kind, rows))
         ids = self.arcs if kind == "arcs" else self.agents
         if kind == "samples":
             if sizes is None:

@@ -31,24 +31,23 @@ class NoArray:
 
 @dataclass(eq=False)
 class ArcReferences(NoArray):
-    """For each local arc i→j of the whole graph, the reference of i that j holds, and that of j which i holds."""
+    """The reference of each local arc of the whole graph, followed by those of their opposites on other ranks."""
 
-    sent: Arcs
-    heard: Arcs
+    rows: Arcs
 
 
 @dataclass(eq=False)
 class ArcEstimates(NoArray):
     """Like `ArcReferences`, but only for the arcs of the current round."""
 
-    sent: Array
-    heard: Array
+    rows: Array
 
 
 class ArcDifferences(Message):
-    """The result of `to_neighbors` with `ArcReferences`, which has a row for each arc of the round."""
+    """The result of `to_neighbors` with `ArcReferences`. It has a copy of the `references` that its round uses."""
 
-    __slots__ = ()
+    __slots__ = ("references",)
+    references: Array
 
     def decode(self) -> Array:
         raise ConfigError(ONLY_BY_HOOD)

@@ -119,10 +119,8 @@ def failures(mixing: MixingMatrix, now: MixingMatrix, seed: int, k: int) -> Fail
 
 def on_working_edges(now: MixingMatrix, delivered: Array) -> MixingMatrix:
     """Return the matrix of a round on the edges that deliver in both directions. It is still doubly stochastic."""
-    graph = now.graph
-    works = delivered & delivered[graph.reverse]
-    part = Graph(graph.n_agents, graph.tail[works], graph.head[works], graph.name, connected=False)
-    return MixingMatrix(part, now.weights[works], now.name)
+    works = np.flatnonzero(delivered & delivered[now.graph.reverse])
+    return now._on_arcs(works, now.weights[works], now.graph.name)
 
 
 def working_partners(network: Unreliable, partners: Array, seed: int, k: int) -> Array:

@@ -476,7 +476,7 @@ def _arrays(state: Any, setup: Setup, tokens: dict[str, Array], has_own_file: bo
         if name in tokens:
             arrays[name] = tokens[name]
         elif has_own_file:
-            arrays[name] = npz.streamed(hood.own(array) if kind == "known" else array, hood.take)
+            arrays[name] = npz.streamed(hood.own_rows(kind, array), hood.take)
         elif (whole := hood.collect(kind, array, setup.problem.sizes)) is not None:
             arrays[name] = whole
     return arrays

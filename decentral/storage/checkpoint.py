@@ -12,6 +12,7 @@ import numpy as np
 from msgspec import Struct, field
 
 from decentral.errors import ConfigError
+from decentral.neighborhood.references import ArcReferences
 from decentral.releases import Former
 from decentral.state import Array, aligned_empty, drop_later_fields, rows, rows_of
 from decentral.storage import formats, npz
@@ -256,10 +257,11 @@ class Checkpoint(Struct, eq=False):
             for part in path:
                 owner = owner[int(part)] if isinstance(owner, list) else getattr(owner, part)
             spare = getattr(owner, last)
+            numbers = hood.heard if isinstance(owner, ArcReferences) else index[kind]
             if hood.device is not None or any(np.may_share_memory(spare, other) for other in restored):
                 spare = None
             setattr(owner, last, None)  # A device frees the old array before it gets the new one.
-            restored.append(self.read(name, index[kind], spare, hood.device))
+            restored.append(self.read(name, numbers, spare, hood.device))
             setattr(owner, last, restored[-1])
         if self.arrays:  # Without them the method restarts, and what its `init` has sent counts.
             hood.count_from()

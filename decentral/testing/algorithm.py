@@ -113,7 +113,7 @@ class Block(Neighborhood):
         ids = self.arcs if kind == "arcs" else self.agents
         if kind == "samples":
             ids = np.repeat(self.agents, np.asarray(sizes))
-        posts = self.board.exchange(self.rank, (ids, self.own(rows) if kind == "known" else rows))
+        posts = self.board.exchange(self.rank, (ids, self.own_rows(kind, rows)))
         if self.rank:
             return None
         order = np.argsort(np.concatenate([post[0] for post in posts]), kind="stable")
@@ -396,8 +396,8 @@ def _layouts(method: Any, case: Case, count: int) -> list[str]:
 
         def work(hood: Neighborhood) -> dict[str, tuple[Array, Array]]:
             state = case.run(method, hood, count)
-            ids = {"agents": hood.agents, "known": hood.known, "arcs": hood.arcs, "samples": hood.agents}
-            return {name: (ids[kind], array) for name, kind, array in rows(state)}
+            ids = {"agents": hood.agents, "known": hood.known, "arcs": hood.heard, "samples": hood.agents}
+            return {name: (ids[kind][: len(array)], array) for name, kind, array in rows(state)}
 
         for block in on_blocks(work, case.graph, placement, seed=case.seed, dtype=case.dtype, weights=case.weights):
             for name, (ids, array) in block.items():

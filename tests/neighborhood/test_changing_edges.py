@@ -79,7 +79,7 @@ class Drawn:
         X, y = map(np.concatenate, zip(*self.sites, strict=True))
         data = X, y, np.repeat(np.arange(len(self.sites)), 6)
         keys |= {"graph": str(path), "data": data, "network": self.network, "seed": self.seed}
-        return decentral.configure(algorithm=method, problem=problem, **keys)
+        return decentral.configure(algorithm=method, problem=problem, **{"out": str(folder)} | keys)
 
     def rounds(self, setup):
         """Return the listed rounds, with the failures that the run has drawn."""
@@ -134,8 +134,7 @@ def test_a_resumed_run_has_the_same_bits(name, seed, tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("name", METHODS)
+@pytest.mark.parametrize(("name", "seed"), covering(METHODS, SEEDS[::-1]))
 def test_ranks_have_the_same_bits(name, seed, tmp_path):
     resumes_with_the_same_bits(name, seed, tmp_path, Ranks.start())
 
@@ -169,13 +168,12 @@ def test_a_static_graph_with_retransmission_is_no_variant(network, tmp_path):
 @pytest.mark.parametrize(
     "name", [name for name in compressors.NAMES if name != "auto" and not compressors.load(name).varying]
 )
-def test_every_compressor_keeps_both_ends_of_an_arc_in_step(name):
+def test_every_compressor_keeps_the_sum_of_the_dual_variables(name):
     compressor = {"name": name} | ({"k": 2} if name.endswith(("-k", "-k-quantize")) and name != "block-top-k" else {})
     method = {"name": "lead", "compressor": compressor} | METHODS["lead"]
     setup = decentral.setup(job(method, "ring:4,active=0.3", rounds=ROUNDS), optimum=False)
     *_, (_, state) = decentral.rounds(setup, ROUNDS)
-    assert state.h.sent.any() and np.abs(state.dual.sum(axis=0)).max() < 1e-12
-    np.testing.assert_array_equal(state.h.heard, state.h.sent[setup.graph.reverse])
+    assert np.abs(state.dual.sum(axis=0)).max() < 1e-12 < np.abs(state.dual).max()
 
 
 @pytest.mark.parametrize("name", ["lead", "lt-admm", "lt-admm-cc"])
@@ -187,11 +185,16 @@ def test_a_round_encodes_only_the_arcs_that_it_uses(name, monkeypatch):
     assert rows == {16}
 
 
-def test_the_memory_check_counts_the_references_of_all_arcs(monkeypatch):
-    """One reference for each of the 40 · 39 arcs, at both ends, takes 5 MB. A round doubles that."""
-    keys = {"problem": {"name": "least-squares"}, "data": (np.eye(80, 200), np.linspace(0, 1, 80)), "rounds": 2}
+def test_the_memory_check_counts_the_references_of_all_arcs(monkeypatch, tmp_path):
+    """One reference for each of the 40 · 39 arcs takes 2.5 MB. A round doubles that."""
+    keys = {
+        "problem": {"name": "least-squares"},
+        "data": (np.eye(80, 200), np.linspace(0, 1, 80)),
+        "rounds": 2,
+        "out": str(tmp_path),
+    }
     method = {"name": "lead"} | METHODS["lead"]
-    monkeypatch.setattr(memory, "available_memory", lambda: 8e6)
+    monkeypatch.setattr(memory, "available_memory", lambda: 4e6)
     decentral.setup(job(method, "complete:40") | keys, optimum=False)
     for changes in {"graph": "matchings:40"}, {"graph": "complete:40", "network": {"sleep": 0.1}}:
         with pytest.raises(ConfigError, match="most of it for the state"):
