@@ -1,8 +1,13 @@
 """Arithmetic on the rows of one rank. Nothing here communicates."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
 import numpy as np
 
 from decentral import kernels
+from decentral.neighborhood.references import ArcEstimates, ArcReferences
 from decentral.neighborhood.turns import Turns
 from decentral.state import Agents, Arcs, Array, Known
 
@@ -14,9 +19,42 @@ class LocalOperations(Turns):
         """Return a view of the local rows of the known rows x, shape (n, d)."""
         return x[: self.n]
 
+    def own_rows(self, kind: str, rows: Array) -> Array:
+        """Return a view of an array of a state, without its copies of the rows of other ranks."""
+        if kind == "known":
+            return self.own(rows)
+        return rows[: self.m] if kind == "arcs" else rows
+
     def zeros_known(self, x: Agents) -> Known:
         """Return zeros for the local and halo agents, shape (n + g, d), with the width and type of x."""
+        return self._as_references(self._zeros_known(x))
+
+    def _zeros_known(self, x: Agents) -> Known:
         return np.zeros_like(x, order="C", shape=(self.n + self.g, x.shape[1]))
+
+    def _as_references(self, x: Known) -> Any:
+        """Return known rows as they are, or as a reference for each arc if the method needs that on these edges."""
+        if self.by_edge and not self.asynchronous:
+            senders = np.empty_like(self.tail, shape=len(self.heard))
+            senders[: self.m] = self.tail
+            senders[self.reverse] = self.head
+            return ArcReferences(np.take(x, senders, axis=0))
+        return x
+
+    @contextmanager
+    def updating(self, z: Arcs, sent: bool = False, total: Agents | None = None) -> Iterator[Array]:
+        """Yield the rows of z that the round uses. Keep their changes as `unless_lost` does for `received` or `sent`.
+
+        With `by_edge`, the changes are also added to `total`, which is the sum of z over all arcs of each agent.
+        """
+        rows = z if self.slots is None else z.take(self.slots, axis=0)
+        before = None if total is None else rows.copy()
+        with self.unless_lost([] if sent else [rows], [rows] if sent else []):
+            yield rows
+        if self.slots is not None:
+            z[self.slots] = rows
+        if total is not None:
+            total += self.total(np.subtract(rows, before, out=before))
 
     def zeros_arcs(self, x: Agents) -> Arcs:
         """Return zeros for the local arcs, shape (m, d), with the width and type of x."""
@@ -63,7 +101,15 @@ class LocalOperations(Turns):
         """Return Σ_j (x_i − x_j) for each local agent i, which is the graph Laplacian times x, shape (n, d)."""
         return self._differences(x, None)
 
-    def _differences(self, x: Known, weights: Array | None) -> Agents:
+    def _differences(self, x: Known | ArcReferences | ArcEstimates, weights: Array | None) -> Agents:
+        if isinstance(x, ArcReferences):
+            x = ArcEstimates(x.rows.take(self.heard_slots, axis=0))
+        if isinstance(x, ArcEstimates):
+            apart = x.rows.take(self.reverse, axis=0)
+            np.subtract(x.rows[: self.m], apart, out=apart)
+            if weights is not None:
+                apart *= weights[:, None]
+            return self.total(apart)
         on, empty = kernels.of(x)
         if on is None:
             apart = self.spread(x) - self.heads(x)
