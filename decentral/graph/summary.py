@@ -30,6 +30,11 @@ def compared(graph: Graph) -> tuple[str, ...]:
     return (*MIXINGS, "fastest") if 1 < graph.n_agents <= QUICK and find_spec("cvxpy") else MIXINGS
 
 
+def is_listed(graph: Graph) -> bool:
+    """Whether ``run.json`` lists the edges of this graph."""
+    return graph.n_agents <= LISTED and graph.n_arcs <= 50 * LISTED
+
+
 def facts(graph: Graph, weights: MixingMatrix | None = None) -> dict[str, Any]:
     """Return a graph's size, degrees, diameter and spectral properties, as the dictionary that ``run.json`` records.
 
@@ -46,14 +51,19 @@ def facts(graph: Graph, weights: MixingMatrix | None = None) -> dict[str, Any]:
     if graph.reading:
         record |= {"read": graph.reading, "order": graph.order}
     record["edges"] = graph.n_arcs // 2
-    if graph.n_agents <= LISTED and graph.n_arcs <= 50 * LISTED:
+    if is_listed(graph):
         record["arcs"] = graph.edges.tolist()
     record |= {"degree_min": int(graph.degree.min()), "degree_max": int(graph.degree.max()), "diameter": low}
     if low < high:
         record["diameter_bounds"] = [low, high]
     record |= {"l_l": l_l, "l_u": l_u, "weights": weights.name, "gap": weights.spectral_gap}
     if graph.changes:
-        record |= {"messages": weights.sent, "sends_max": weights.most, "exact": weights.exact}
+        record |= {
+            "messages": weights.sent,
+            "sends_max": weights.most,
+            "exact": weights.exact,
+            "period": weights.period,
+        }
     elif graph.n_agents <= AVERAGED:
         record["effective_neighbors"] = float(weights.effective_neighbors[DECAYS.index(0.99)])
     return record
@@ -142,6 +152,5 @@ def _time_varying_rows(weights: str | MixingMatrix, graph: Graph) -> dict[str, A
         "agents": graph.n_agents,
         "a round": f"{w.sent:.4g} messages, at most {w.most} from an agent",
         "edges": f"{graph.n_arcs // 2}, {which}",
-        "consensus": f"the error of x ← W x {w.in_words()}"
-        + ("" if w.exact else f" on average, gap {w.spectral_gap:.6g}"),
-    }
+        "gap": f"{w.spectral_gap:.6g}, of the mean of the rounds' mixing matrices",
+    } | ({"consensus": f"the error of x ← W x vanishes in {w.exact} rounds"} if w.exact else {})

@@ -61,10 +61,11 @@ class GraphFacts(JsonObject):
     l_l: float | None = None  # the smallest positive eigenvalue of the Laplacian
     l_u: float | None = None  # its largest
     weights: str | None = None
-    gap: float | None = None  # the spectral gap of the mixing matrix
+    gap: float | None = None  # the spectral gap of the mixing matrix, or of the mean of those of all rounds
     messages: float | None = None  # time-varying only: the messages of a round
     sends_max: int | None = None  # time-varying only: the most that one agent sends
     exact: int | None = None  # time-varying only: the rounds after which the average is exact
+    period: int | None = optional(None)  # time-varying only: the rounds that repeat, or 0 for random ones
     effective_neighbors: float | None = None
 
 
@@ -166,6 +167,7 @@ class Loss(JsonObject):
     agents: Sequence[int] = ()
     ranks: Sequence[int] = ()
     edges: int = 0  # of the graph before the loss
+    arcs: Sequence[Sequence[int]] | None = optional(None)  # in the first loss, `GraphFacts.arcs` of that graph
 
 
 class AcceptedChange(JsonObject):

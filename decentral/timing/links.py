@@ -214,6 +214,17 @@ class Map:
 Links = Switch | Cluster | Map
 
 
+def only(links: Links, agents: list[int]) -> Links:
+    """Return the links of some of the agents. The sites of the others still forward messages."""
+    if isinstance(links, Switch):
+        return replace(links, agents=len(agents))
+    if isinstance(links, Cluster):
+        return replace(links, nodes=links.nodes[agents])
+    part = replace(links, sites=links.sites[agents])
+    vars(part)["shortest_paths"] = links.shortest_paths  # They are not searched again.
+    return part
+
+
 def placed(links: Links, placement: str | list[int], seed: int) -> Links:
     """Return the links under transport.placement: the agents fill a cluster's nodes in the order of their ranks.
 

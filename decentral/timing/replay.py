@@ -66,10 +66,11 @@ class Replay:
 
     def _cost(self, k: int, traffic: Traffic) -> RoundCost:
         turns = self.turns
-        computing = traffic.gradients * turns.work * turns.clients(k) * self.t_g
+        clients = turns.clients(k)
+        computing = traffic.gradients * turns.work * clients * self.t_g
         if turns.averages:
             down_bytes = traffic.nbytes * traffic.down_share
-            return RoundCost(computing, up_bytes=traffic.nbytes - down_bytes, down_bytes=down_bytes)
+            return RoundCost(computing, up_bytes=traffic.nbytes - down_bytes, down_bytes=down_bytes, clients=clients)
         transmissions = turns.transmissions(k)
         latencies = transmissions * self.timeline.pace.messages
         sum_bytes = SUM_BYTES if sums_after(k + 1, turns.extrapolate_every) else 0

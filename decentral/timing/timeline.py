@@ -13,8 +13,9 @@ The time of a run is the largest done_i.
 """
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any
 
 import numpy as np
@@ -26,7 +27,9 @@ from decentral.algorithms.parts import has_parts_key
 from decentral.graph import Graph
 from decentral.state import Array
 from decentral.timing import mean
-from decentral.timing.links import Links, Routes
+from decentral.timing.links import Links, Routes, only
+
+KEPT_COHORTS = 256
 
 
 @dataclass(frozen=True)
@@ -83,8 +86,14 @@ class Timeline:
         return self.links.routes(self.graph.tail, self.graph.head)
 
     @cached_property
-    def _routings(self) -> list[mean.Routing]:
-        return [routing for routing in mean.routings(self.links) if self.pace.may_gather or not routing.gathers]
+    def _routings(self) -> Callable[[tuple[int, ...]], list[mean.Routing]]:
+        """The ways to compute a mean among some agents. Those of recent rounds are kept."""
+
+        def among(agents: tuple[int, ...]) -> list[mean.Routing]:
+            routings = mean.routings(only(self.links, list(agents)))
+            return [routing for routing in routings if self.pace.may_gather or not routing.gathers]
+
+        return lru_cache(KEPT_COHORTS)(among)
 
     def compute(self, seconds: Array | float) -> None:
         """Begin a round in which each agent computes for so long, apart from the jitter."""
@@ -112,8 +121,18 @@ class Timeline:
         arrival = self.sent[self.graph.tail[arcs]] + transit
         np.maximum.at(self.done, self.graph.head[arcs], arrival)
 
-    def average(self, up_bytes: float, down_bytes: float) -> None:
-        """Compute a mean over all agents, from messages and with a result of these sizes."""
+    def average(self, up_bytes: float, down_bytes: float, clients: Array | None = None) -> None:
+        """Compute a mean, from messages and with a result of these sizes. The next round begins when it is complete.
+
+        `clients` is the mask of the agents that take part, or None for all. A single one exchanges with the nearest agent.
+        """
+        everyone = np.arange(len(self.done))
+        agents = everyone if clients is None else everyone[clients]
+        if len(agents) == 1 < len(everyone):
+            others = everyone[everyone != agents[0]]
+            latencies = self.links.routes(np.repeat(agents, len(others)), others).latency
+            agents = np.union1d(agents, others[latencies.argmin()])
         previous = self.earlier.max(initial=0.0)
-        ends = [max(self.now, previous - one.latency) + one.seconds(up_bytes, down_bytes) for one in self._routings]
+        routings = self._routings(tuple(agents.tolist()))
+        ends = [max(self.now, previous - one.latency) + one.seconds(up_bytes, down_bytes) for one in routings]
         self.done.fill(min(ends))

@@ -216,5 +216,11 @@ def test_the_runs_of_all_releases_are_priced():
     records = run_records()
     assert len(records) > 100
     for record in records:
+        if record.parent.name.startswith(
+            ("links-faults", "arrows-faults")
+        ):  # Only its graph file has the edges of the lost agent.
+            with pytest.raises(DecentralError, match="does not list the edges"):
+                seconds(Run.read(record.parent), "1mbit,5ms")
+            continue
         times = seconds(Run.read(record.parent), "1mbit,5ms")
         assert (np.diff(times) > 0).all(), record

@@ -17,6 +17,8 @@ from decentral.compressors import Identity
 from decentral.errors import ConfigError, several
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without
+from decentral.graph import Graph
+from decentral.graph.summary import is_listed
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, checkpoints
 from decentral.storage.run_record import AcceptedChange, Loss
@@ -75,7 +77,7 @@ class Left(Struct, frozen=True, eq=False):
         placement: Their ranks, shape (N,).
         start: The models of this rank's agents, shape (n, d).
         evaluations: The sample gradients that each of them has evaluated, shape (n,).
-        edges: The number of edges of the graph.
+        graph: The graph before the latest losses.
         overhead_bytes: The value of `Overhead.sent`.
         scale: The value of `Health.scale`.
         lost: The earlier losses, as in `Checkpoint.lost`.
@@ -89,7 +91,7 @@ class Left(Struct, frozen=True, eq=False):
     placement: Array
     start: Array
     evaluations: Array
-    edges: int
+    graph: Graph
     progress: Progress
     traffic: OwnTraffic
     overhead_bytes: dict[str, float]
@@ -110,7 +112,9 @@ class Left(Struct, frozen=True, eq=False):
         stays = np.isin(self.placement, stayed) & ~np.isin(self.ids, agents)
         own = stays[self.placement == rank]
         went, placement = self.ids[~stays].tolist(), np.searchsorted(stayed, self.placement[stays])
-        loss = Loss(round=UNDECIDED, agents=went, ranks=names, edges=self.edges)
+        loss = Loss(round=UNDECIDED, agents=went, ranks=names, edges=self.graph.n_arcs // 2)
+        if not self.lost and is_listed(self.graph):
+            loss.arcs = self.graph.edges.tolist()
         return replace(
             self, experiment=without(self.experiment, went, placement.tolist()), ids=self.ids[stays], placement=placement,
             start=self.start[own], evaluations=self.evaluations[own], lost=[*self.lost, loss],

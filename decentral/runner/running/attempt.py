@@ -592,7 +592,7 @@ class Attempt:
             placement=hood.placement,
             start=models,
             evaluations=setup.oracle.evaluations,
-            edges=setup.graph.n_arcs // 2,
+            graph=setup.graph,
             progress=progress,
             traffic=traffic,
             overhead_bytes=dict(self.ledger.overhead.sent),

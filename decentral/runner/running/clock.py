@@ -69,8 +69,9 @@ class Clock:
             self._exchange_vectors(vectors, np.flatnonzero(transmissions), meter.attempts)
             return
         latencies = np.maximum(transmissions, meter.attempts * self.timeline.pace.messages)
-        clients = max(hood.taking_part, int(np.count_nonzero(gradients)))  # FedP3 selects others for each layer.
-        price(self.timeline, RoundCost(computing, nbytes, latencies, up_bytes / clients, down_bytes / clients))
+        clients = hood.who | (gradients > 0)  # FedP3 selects others for each layer.
+        count = np.count_nonzero(clients)
+        price(self.timeline, RoundCost(computing, nbytes, latencies, up_bytes / count, down_bytes / count, clients))
 
     def _exchange_vectors(self, vectors: int, arcs: Array, attempts: Array) -> None:
         """Add an exchange on these arcs in arbitrary units."""
