@@ -5,11 +5,15 @@
     W.dense()        their mean E[W_k], on the edges of all rounds together
 
 Every W_k is symmetric and doubly stochastic. Its graph need not be connected, but the union over all rounds is.
+
+The spectral gap of a time-varying graph is that of E[W_k]: of one round on average. It depends neither on the order of the
+rounds, nor on how often a list repeats them. The formulas for step sizes use the eigenvalues of the same matrix.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cached_property
+from itertools import count, islice
 
 import numpy as np
 
@@ -19,9 +23,9 @@ from decentral.random import Key, Purpose
 from decentral.state import Array
 
 EXACT = 1e-24
-"""The relative squared distance to the mean below which consensus counts as exact."""
+"""Consensus counts as exact if one round multiplies the squared distance to the mean by at most this."""
 SETTLED = 200
-"""The number of rounds that are simulated to estimate the rate of a periodic graph."""
+"""The number of rounds that are simulated to see whether the agents of a periodic graph agree."""
 Edges = tuple[Array, Array]
 """Pairs of agents (E, 2) and their weights (E,)."""
 
@@ -42,19 +46,6 @@ class Changing(MixingMatrix):
         order = arcs.argsort()
         return self._on_arcs(arcs[order], np.concatenate((weights, weights))[order], f"{self.graph.name} in round {k}")
 
-    @property
-    def rate(self) -> float:
-        """The worst-case factor by which a round multiplies E‖x − x̄‖²: the largest eigenvalue of E[W_k²] on vectors of zero mean."""
-        raise NotImplementedError
-
-    @property
-    def spectral_gap(self) -> float:
-        """The gap 1 − √rate. If every W_k equals W, this is the spectral gap of W."""
-        return 1.0 - math.sqrt(self.rate)
-
-    def in_words(self) -> str:
-        return f"vanishes in {self.exact} rounds" if self.exact else super().in_words().partition(" (")[0]
-
 
 class Repeated(Changing):
     """A periodic sequence of rounds, each with its own edges and weights."""
@@ -74,30 +65,35 @@ class Repeated(Changing):
     def edges(self, k: int) -> Edges:
         return self.given[k % self.period]
 
-    @cached_property
-    def _convergence(self) -> tuple[int | None, float]:
-        """The values of `exact` and `rate`, estimated by mixing random vectors."""
+    def _error_factors(self) -> Iterator[float]:
+        """Yield the factor by which each round multiplies ‖x − x̄‖², from random vectors x on."""
         x = Key(0, Purpose.GRAPH, 0, np.arange(self.graph.n_agents)).uniform(4)
-        rounds = [self.at(k) for k in range(self.period)]
-        log_factors: list[float] = []
-        while len(log_factors) < 2 or len(log_factors) * self.period < SETTLED:
+        for k in count():
             x -= x.mean(axis=0)
             x /= np.sqrt((x**2).sum()) or 1.0
-            for k, w in enumerate(rounds, 1):
-                x = w.apply(x)
-                if not log_factors and (x**2).sum() <= EXACT:
-                    return k, 0.0
-            log_factors.append(math.log((x**2).sum()))
-        return None, math.exp(np.mean(log_factors[len(log_factors) // 2 :]) / self.period)
+            x = self.at(k).apply(x)
+            factor = float((x**2).sum())
+            if math.isinf(factor):  # Dividing by it would look like consensus.
+                x.fill(np.nan)
+            yield factor
 
-    @property
+    @cached_property
     def exact(self) -> int | None:  # type: ignore[override]
-        return self._convergence[0]
+        """A single round must remove the error. One that decays over many rounds does not count, however small it gets."""
+        factors = islice(self._error_factors(), min(self.period, SETTLED))
+        return next((k for k, factor in enumerate(factors, 1) if factor <= EXACT), None)
 
-    @property
-    def rate(self) -> float:
-        """The long-run average factor by which a round multiplies ‖x − x̄‖²."""
-        return self._convergence[1]
+    def leads_to_consensus(self) -> bool:
+        """Whether the error shrinks in the long run. With negative entries, the spectral gap does not tell."""
+        if self.exact:
+            return True
+        half = self.period * math.ceil(SETTLED / 2 / self.period)
+        factors = list(islice(self._error_factors(), half, 2 * half))
+        return bool(np.log(factors).mean() < -1e-12)
+
+
+class Listed(Repeated):
+    """Rounds that a user has listed. Unlike those of a family, they also say when a link is available."""
 
 
 class Matchings(Changing):
@@ -114,10 +110,6 @@ class Matchings(Changing):
         order = np.argsort(Key(self.seed, Purpose.GRAPH, k, np.arange(n)).uniform(1)[:, 0], kind="stable")
         return order[: n - n % 2].reshape(-1, 2), np.full(n // 2, 0.5)
 
-    @property
-    def rate(self) -> float:
-        return max(self.lambda_2, 0.0)  # W_k² = W_k
-
 
 class Active(Changing):
     """Each edge of a graph is active in a round with probability p, and then has its weight in W."""
@@ -132,16 +124,6 @@ class Active(Changing):
         draws = Key(self.seed, Purpose.GRAPH, k, np.arange(len(self.ahead))).uniform(1)[:, 0]
         active = np.flatnonzero(draws < self.p)
         return self.graph.edges.take(active, axis=0), self.always.weights[self.ahead[active]]
-
-    @property
-    def rate(self) -> float:
-        """An upper bound where the weights differ.
-
-        E[W_k²] = (I − p L)² + 2 p (1 − p) Σ_e w_e² L_e with L = I − W = Σ_e w_e L_e, and the sum is at most max w · L.
-        """
-        p, most = self.p, float(self.always.weights.max(initial=0.0))
-        ends = 1 - self.always.lambda_2, 1 - self.always.lambda_min  # of the spectrum of L
-        return max((1 - p * end) ** 2 + 2 * p * (1 - p) * most * end for end in ends)
 
 
 def _check_default_weights(weights: MixingMatrix) -> None:

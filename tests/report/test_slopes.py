@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from matplotlib.text import Text
+from scipy.stats import linregress
 
 from decentral.errors import ConfigError
 from decentral.report import Run, report
@@ -50,11 +51,65 @@ def test_a_study_of_graphs_gets_the_slopes_of_its_rounds_for_each_data_set():
     table = picture.slopes.columns
     assert picture.name == "rounds-spectral_gap" and set(table["points"]) == {"6"}
     assert table["setting"] == ["x", "y", "x", "y"] and table["slope"] == ["-1.00", "-2.00", "-0.50", "-1.00"]
-    assert {"A: slope $-2.00$", r"B\$ & <i>: slope $-0.50$", "ring", "torus"} <= set(texts_of(picture))
+    assert {r"A: slope $-2.00 \pm 0.00$", r"B\$ & <i>: slope $-0.50 \pm 0.00$", "ring", "torus"} <= set(
+        texts_of(picture)
+    )
     for panel, power in zip(picture.figure.axes, (-1, -2), strict=True):
         assert panel.get_xscale() == panel.get_yscale() == "log"
         x, y = next(line for line in panel.lines if len(set(line.get_xdata())) == 2).get_data()
         assert y == pytest.approx(100 * x**power, rel=0.01)
+
+
+def changing(agents):
+    """A run on a time-varying graph that takes 100 / gap² rounds."""
+    run = made("A", "torus", agents, data="y")
+    graph = run.record["graph"] | {"messages": agents, "period": 3}
+    config = run.config.replace("torus", "one-peer").replace('"y"', '"x"')
+    return replace(run, config=config, record=run.record | {"graph": graph})
+
+
+@pytest.mark.parametrize(("sizes", "slope"), [((8,), "no fit"), ((8, 16, 32), "-2.00")])
+def test_time_varying_graphs_join_a_fit_only_on_request(sizes, slope):
+    runs = [made("A", "ring", agents) for agents in (8, 16, 32)] + [changing(agents) for agents in sizes]
+    picture = drawn(runs)
+    assert picture.slopes.columns["method"] == ["A", "A, time-varying graphs"]
+    assert picture.slopes.columns["slope"] == ["-1.00", slope]
+    assert "fitted separately" in picture.caption and "mean of its rounds' mixing matrices" in picture.caption
+    assert any("time-varying" in text for text in texts_of(picture)) == (slope != "no fit")
+
+    pooled = drawn(runs, "rounds:spectral_gap,pooled")
+    fit = linregress(*np.log([(run.record["graph"]["gap"], run.rounds) for run in runs]).T)
+    assert rf"A: slope ${fit.slope:.2f} \pm {fit.stderr:.2f}$" in texts_of(pooled)
+    assert pooled.name == "rounds-spectral_gap-pooled" and "separately" not in pooled.caption
+
+
+@pytest.mark.parametrize("tables", ["x", "xyz"])
+@pytest.mark.parametrize("against", ["spectral_gap", "agents"])
+@pytest.mark.parametrize("sizes", [(5, 6, 7), range(9, 39, 3), (8, 70, 900)], ids=str)
+def test_the_ticks_enclose_the_points(sizes, against, tables):
+    runs = [made("A", "ring", agents, data) for agents in sizes for data in tables]
+    for panel in drawn(runs, f"rounds:{against}").figure.axes:
+        points = np.concatenate([line.get_xydata() for line in panel.lines if line.get_marker() not in ("", "None")])
+        for values, axis in zip(points.T, (panel.xaxis, panel.yaxis), strict=True):
+            ticks, (low, high) = axis.get_ticklocs(), axis.get_view_interval()
+            assert low < ticks[0] <= values.min() and values.max() <= ticks[-1] < high
+
+
+@pytest.mark.core
+@pytest.mark.parametrize(
+    ("name", "weights", "gap"),
+    [
+        ("one-peer-exponential:16", "its own", 0.25),
+        ("matchings:10,seed=0", "its own", 5 / 9),
+        ("complete:4,active=0.5", "lazy", 0.25),
+        ("file:rounds.json", "its own", None),
+        ("mine.py:rounds", "its own", None),
+    ],
+)
+def test_an_old_record_of_a_time_varying_graph_has_the_current_gap_or_none(name, weights, gap):
+    graph = {"name": name, "weights": weights, "gap": 1.0, "messages": 16.0}
+    assert Run(Path("old"), "", {"graph": graph}, {}).run_record.graph.gap == pytest.approx(gap)
+    assert Run(Path("new"), "", {"graph": graph | {"period": 0}}, {}).run_record.graph.gap == 1
 
 
 def test_each_family_has_its_own_slope_in_the_number_of_agents():
@@ -94,6 +149,7 @@ def test_the_page_and_the_paper_have_the_table(tmp_path):
     ("sizes", "options", "message"),
     [
         ((8, 16), {"figure": "rounds:gap"}, "spectral_gap"),
+        ((8, 16), {"figure": "rounds:spectral_gap,pool"}, 'did you mean "pooled"'),
         ((8, 16), {"figure": "round:agents"}, 'did you mean "rounds"'),
         ((8, 16), {"figure": "rounds:agents", "at": "end"}, "give one with --to"),
         ((8, 16), {"figure": "rounds:agents", "to": {"gap": 1e-20}}, "give a looser target"),

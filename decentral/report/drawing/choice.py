@@ -46,23 +46,27 @@ class Plot:
 
 @dataclass(frozen=True)
 class Scaling:
-    """A cost to reach the target against one of `PROPERTIES`."""
+    """A cost to reach the target against one of `PROPERTIES`. If it `is_pooled`, one fit has static and time-varying graphs."""
 
     cost: str
     against: str
+    is_pooled: bool = False
 
 
 def parse_figure(text: str, networks: Networks = ("",)) -> Plot | Scaling:
-    """Read a text such as "test_error:bits" or "rounds:spectral_gap"."""
+    """Read a text such as "test_error:bits", "rounds:spectral_gap" or "rounds:spectral_gap,pooled"."""
     y, _, x = (part.strip() for part in text.rpartition(":"))
     if not y:
         raise ConfigError(
             f'figure "{text}" is not METRIC:COST or COST:PROPERTY; e.g. test_error:bits or rounds:spectral_gap'
         )
-    if x in PROPERTIES:
+    against, comma, option = (part.strip() for part in x.partition(","))
+    if against in PROPERTIES:
+        if comma and option != "pooled":
+            raise ConfigError(unknown("option of a figure", option, ["pooled"]))
         if cost_named(y, networks) not in COSTS:
             raise ConfigError(unknown("cost", y, [*COSTS, "measured"]))
-        return Scaling(cost_named(y, networks), x)
+        return Scaling(cost_named(y, networks), against, is_pooled=bool(comma))
     if cost_named(x, networks) in COST_WORDS:
         return Plot(y, cost_named(x, networks))
     if cost_named(y, networks) in COSTS:

@@ -498,8 +498,8 @@ def _order(here: Mapping[str, Row], subject: str) -> list[tuple[bool, float, str
     return [(False, value, "") if isinstance(value, int | float) else (True, 0, str(value)) for value in values]
 
 
-def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str) -> None:
-    """Set up the y-axis for the costs of these rows."""
+def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str, is_enclosed: bool = False) -> None:
+    """Set up the y-axis for the costs of these rows. With `is_enclosed`, it reaches to a tick on either side of them."""
     ticker = need("matplotlib.ticker", "a figure")
     spent = [value for row in rows for value in (*row.spread[cost], _height(row, cost))]
     ends = np.log10([value or 1 for value in spent if value is not None])
@@ -513,6 +513,10 @@ def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str) -> None:
         if high - low < decades
     )
     ticks = ticker.LogLocator(subs=subs).tick_values(10**low, 10**high)
+    if is_enclosed:
+        ticks = ticker.LogLocator(subs=subs).tick_values(10 ** (low - 1), 10 ** (high + 1))
+        first, *_, last = np.log10(enclosing(ticks, 10 ** ends.min(), 10 ** ends.max()))
+        low, high = min(low, first - margin / 2), max(high, last + margin * 0.6)
     ticks = [value for value in ticks if low <= np.log10(value) <= high - margin / 2]
     ticks = [value for value in ticks if value >= 1 or cost in ("modelled", "seconds")]
     texts = [f"{value:,.12g}" for value in ticks]
@@ -527,6 +531,13 @@ def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str) -> None:
     panel.yaxis.set_minor_locator(ticker.NullLocator())
     panel.set_yticks(ticks, texts)
     panel.set_ylim(10**low, 10**high)
+
+
+def enclosing(ticks: Sequence[float], low: float, high: float) -> list[float]:
+    """Return at least two of the ascending ticks, from the last one up to `low` to the first one from `high` on."""
+    first = max(int(np.searchsorted(ticks, low * (1 + 1e-9))) - 1, 0)
+    last = max(int(np.searchsorted(ticks, high * (1 - 1e-9))), first + 1)
+    return list(ticks[first : last + 1])
 
 
 def _draw(panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost: str) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 LEGEND_LINE = 0.155  # inches
+DOTTED = (0.5, 2.5)
 NARROW = 2.2  # inches; a narrower panel has fewer labels on its x-axis
 
 
@@ -53,7 +55,7 @@ def _picture(comparison: Comparison, scaling: Scaling, width: float | None) -> P
         raise ConfigError(
             f'a figure against "{name}" shows the cost to reach a target: give one with --to, and no --at'
         )
-    fits = slopes.fits(shown_rows(comparison), cost, name)
+    fits = slopes.fits(shown_rows(comparison), cost, name, scaling.is_pooled)
     rows = [row for fit in fits for row in fit.line.rows]
     if not any(row.median(cost) for row in rows):
         raise ConfigError(f'no method has a value of "{cost}" {comparison.aim}: give a looser target, or another cost')
@@ -80,17 +82,24 @@ def _picture(comparison: Comparison, scaling: Scaling, width: float | None) -> P
     figure = _figure(shown, grid, scaling, cost_plots.aim(rows, comparison.to), width)
     caption = " ".join(sentences) + not_shown(omitted)
     table = Slopes(" ".join([f"Fitted slopes. {contents}", *_on_fits(fits, name)]), slopes.columns(fits))
-    return Picture(f"{cost}-{name}", figure, caption, slopes=table)
+    suffix = "-pooled" if scaling.is_pooled else ""
+    return Picture(f"{cost}-{name}{suffix}", figure, caption, slopes=table)
 
 
 def _on_fits(fits: Sequence[Fit], name: str) -> list[str]:
     """Say how the lines were fitted, and what they leave out."""
     sentences = []
     if any(fit.slope is not None for fit in fits):
-        sentences.append("Each slope is that of a least-squares line through the logarithms.")
+        sentences.append(
+            "Each slope is that of a least-squares line through the logarithms. The legend adds its standard error."
+        )
+    if name == SPECTRAL_GAP and any(slopes.is_changing(row) for fit in fits for row in fit.line.rows):
+        sentences.append("The spectral gap of a time-varying graph is that of the mean of its rounds' mixing matrices.")
+    if any(fit.is_set_apart for fit in fits):
+        sentences.append("Static and time-varying graphs are fitted separately.")
     if left_out := sum(fit.left_out for fit in fits):
         sentences.append(f"The fits leave out {counted(left_out, 'run')} that missed the target or had no such cost.")
-    if unfitted := [fit.line.label for fit in fits if fit.slope is None]:
+    if unfitted := [fit.line.label + fit.suffix for fit in fits if fit.slope is None]:
         sentences.append(
             f"A fit needs {LEAST_VALUES} different values of the {PROPERTIES[name]}, so there is none for {listed(unfitted)}."
         )
@@ -105,16 +114,17 @@ def _figure(
     looks, rows = size_plots.looks_of_lines(lines), [row for line in lines for row in line.rows]
     markers = _markers_of_graphs(rows) if scaling.against == SPECTRAL_GAP else {}
     panel_width = width / len(grid[0])
-    legends = [{fit.line.method: {"label": _label(fit)} for fit in fits} for fits in panels]
+    legends = [{fit.name: {"label": _label(fit)} for fit in filter(_is_in_legend, fits)} for fits in panels]
     height = min(2.4, 1.2 + 0.4 * panel_width) + LEGEND_LINE * max(legend_rows(one, panel_width) for one in legends)
     with styled():
         figure = blank(width, 0.5 + height * len(grid))
         frames = figure.subfigures(len(grid), len(grid[0]), squeeze=False)
         for frame, fits in zip(panel_grid.in_use(frames, grid), panels, strict=True):
             panel = frame.subplots()
-            cost_plots.set_cost_axis(panel, rows, scaling.cost)
+            cost_plots.set_cost_axis(panel, rows, scaling.cost, is_enclosed=True)
             _set_property_axis(panel, rows, scaling.against, is_narrow=panel_width < NARROW)
             handles = [_draw(panel, fit, scaling, looks[fit.line.method], markers) for fit in fits]
+            handles = list(compress(handles, map(_is_in_legend, fits)))
             panel.set_title(words_above(fits[0].line.family, panel_width - 0.5))
             legend(frame, handles, panel_width)
         symbols = {
@@ -127,9 +137,13 @@ def _figure(
     return figure
 
 
+def _is_in_legend(fit: Fit) -> bool:
+    return fit.slope is not None or not fit.is_set_apart
+
+
 def _label(fit: Fit) -> str:
-    slope = fit.slope_text if fit.slope is None else f"slope ${fit.slope_text}$"
-    label = f"{for_matplotlib(fit.line.method)}: {slope}"
+    slope = fit.slope_text if fit.slope is None else rf"slope ${fit.slope_text} \pm {fit.error:.2f}$"
+    label = f"{for_matplotlib(fit.name)}: {slope}"
     if fit.left_out:
         label += f", {counted(fit.left_out, 'run')} left out"
     return label
@@ -150,15 +164,18 @@ def _set_property_axis(panel: Axes, rows: Sequence[Row], name: str, is_narrow: b
     if name == SPECTRAL_GAP:
         cost_plots.set_gap_axis(panel, values)
         panel.set_xlabel(cost_plots.gap_label(rows))
+        panel.set_xlim(min(values) / 10, max(values) * 10)
+        panel.locator_params(axis="x", numticks=9)  # A narrow panel would get none.
+        ticks = cost_plots.enclosing(panel.get_xticks().tolist(), min(values), max(values))
     else:
         size_plots.set_agents_axis(panel, rows)
-    margin = max(max(values) / min(values), 2) ** 0.06
-    low, high = min(values) / margin, max(values) * margin
+        ticks = [*panel.get_xticks()[:-1], max(values)]
     if is_narrow:
-        ticks = [tick for tick in panel.get_xticks() if low <= tick <= high]
-        panel.set_xticks(ticks[:: 1 + len(ticks) // 4])
+        ticks = sorted({ticks[0], ticks[len(ticks) // 2], ticks[-1]})
         panel.set_xlabel(PROPERTIES[name])
-    panel.set_xlim(low, high)
+    panel.set_xticks(ticks, [f"{tick:,g}" for tick in ticks])
+    margin = max(ticks[-1] / ticks[0], 2) ** 0.06
+    panel.set_xlim(ticks[0] / margin, ticks[-1] * margin)
 
 
 def _draw(panel: Axes, fit: Fit, scaling: Scaling, look: Mapping[str, Any], markers: Mapping[str, str]) -> Any:
@@ -166,6 +183,8 @@ def _draw(panel: Axes, fit: Fit, scaling: Scaling, look: Mapping[str, Any], mark
     for row in fit.line.rows:
         marker = {"marker": markers.get(_topology(row), look["marker"]), "label": None}
         cost_plots.draw_point(panel, slopes.value_of(row, scaling.against), row, {**look, **marker}, scaling.cost)
+    if fit.is_set_apart:
+        look = {**look, "dashes": DOTTED}
     if fit.slope is not None:
         ends = np.array([min(fit.points)[0], max(fit.points)[0]])
         line: dict[str, Any] = {**look, "marker": "", "label": None}

@@ -25,6 +25,7 @@ from decentral.experiment.meanings import for_comparison
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS
+from decentral.report.reading.gap_migration import with_current_gap
 from decentral.report.reading.own_names import plain_name
 from decentral.roles import flat
 from decentral.storage import formats, wrong_start
@@ -99,7 +100,7 @@ class Run:
     @cached_property
     def run_record(self) -> RunRecord:
         """`record` with typed fields, and with today's meaning if an older release wrote it."""
-        return upgrade(self.record, self.folder)
+        return with_current_gap(upgrade(self.record, self.folder))
 
     @cached_property
     def real_folder(self) -> Path:

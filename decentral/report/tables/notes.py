@@ -126,9 +126,10 @@ def _silent(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
 
 
 def _special_rows(together: Sequence[Group]) -> Iterator[Note]:
-    """Explain the numbers of a time-varying graph that averages exactly, of isolated agents, and of a server."""
-    if names := [group.middle.graph_name for group in together if group.where and group.middle.run_record.graph.exact]:
-        finding = f"the gap of {listed(names)} is 1 because a whole cycle of rounds gives the exact mean; one round mixes less"
+    """Explain the numbers of a time-varying graph, of isolated agents, and of a server."""
+    changing = [group for group in together if group.where and group.middle.run_record.graph.messages is not None]
+    if names := [group.middle.graph_name for group in changing if group.gap]:
+        finding = f"the gap of {listed(names)} is that of the mean of the rounds' mixing matrices"
         yield Note("", finding, kind=Kind.ASIDE)
     if labels := [group.label for group in together if group.middle.is_isolated]:
         finding = (

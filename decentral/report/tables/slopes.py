@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -29,6 +29,7 @@ class Fit:
         slope: The exponent of the power law. It is None if the points have fewer than `LEAST_VALUES` different values.
         error: The standard error of the slope.
         factor: The fitted cost where the property is 1.
+        is_set_apart: Whether these are the time-varying graphs of a method whose static graphs have another fit.
     """
 
     line: Line
@@ -37,6 +38,15 @@ class Fit:
     slope: float | None = None
     error: float = math.nan
     factor: float = math.nan
+    is_set_apart: bool = False
+
+    @property
+    def suffix(self) -> str:
+        return ", time-varying graphs" if self.is_set_apart else ""
+
+    @property
+    def name(self) -> str:
+        return self.line.method + self.suffix
 
     @property
     def slope_text(self) -> str:
@@ -62,19 +72,35 @@ def lines_of(rows: Sequence[Row], name: str) -> list[Line]:
     return lines if any(len({value_of(row, name) for row in line.rows}) > 1 for line in lines) else []
 
 
-def fits(rows: Sequence[Row], cost: str, name: str) -> list[Fit]:
-    """Fit a cost to a property for each method and setting. Raise ConfigError if the property does not vary."""
+def is_changing(row: Row) -> bool:
+    return row.group.middle.run_record.graph.messages is not None
+
+
+def fits(rows: Sequence[Row], cost: str, name: str, is_pooled: bool = False) -> list[Fit]:
+    """Fit a cost to a property for each method and setting. Raise ConfigError if the property does not vary.
+
+    Static and time-varying graphs have a fit each, unless `is_pooled`.
+    """
     lines = lines_of(rows, name)
     if not lines:
         graphs = "several graphs" if name == SPECTRAL_GAP else "graphs of one family"
         raise ConfigError(f'a figure against "{name}" needs a method on {graphs} that differ in the {PROPERTIES[name]}')
-    return [_fit(line, cost, name) for line in lines]
+    found = []
+    for line in lines:
+        static = [row for row in line.rows if not is_changing(row)]
+        changing = [row for row in line.rows if is_changing(row)]
+        if static and changing and not is_pooled:
+            found.append(_fit(replace(line, rows=static), cost, name))
+            found.append(replace(_fit(replace(line, rows=changing), cost, name), is_set_apart=True))
+        else:
+            found.append(_fit(line, cost, name))
+    return found
 
 
 def columns(found: Sequence[Fit]) -> dict[str, list[str]]:
     """Return the table of these fits by heading, without empty columns."""
     table = {
-        "method": [fit.line.method for fit in found],
+        "method": [fit.name for fit in found],
         "setting": [fit.line.family for fit in found],
         "slope": [fit.slope_text for fit in found],
         "standard error": ["" if fit.slope is None else f"{fit.error:.2f}" for fit in found],
