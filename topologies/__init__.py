@@ -30,12 +30,13 @@ from decentral.graph import Graph
 from decentral.registry import is_trusted, objects, own_files, own_module
 from decentral.registry.seeding import call_seeded
 
-from . import changing, columns, fixed, from_file, links, matrices, randomized
+from . import changing, columns, fixed, from_file, links, matrices, randomized, rounds
 
 weights_for = matrices.weights_for
 ENTRIES = links.ENTRIES
 CLEAR_ENDS = columns.CLEAR_ENDS
 named_ends = columns.named_ends
+IGNORED_WEIGHTS = rounds.IGNORED_WEIGHTS
 
 FAMILIES: dict[str, Callable[..., Any]] = {
     "ring": fixed.ring,

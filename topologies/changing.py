@@ -1,14 +1,17 @@
 """Time-varying graph families; see `decentral.graph.time_varying`. Each `Graph` holds the union of the edges of all rounds."""
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
-from itertools import chain, combinations, zip_longest
+from itertools import chain, combinations, pairwise, zip_longest
 
 import numpy as np
 
 from decentral.errors import GraphError
-from decentral.graph import Graph, mixing
-from decentral.graph.time_varying import Active, Matchings, Repeated
+from decentral.graph import Graph
+from decentral.graph.time_varying import Active, Listed, Matchings, Repeated
+from decentral.graph.weights import metropolis
+from decentral.state import Array
 
 from . import fixed
 
@@ -80,46 +83,75 @@ def activated(graph: Graph, p: float, seed: int) -> Graph:
     return graph
 
 
-def given(rounds: Sequence[Sequence[Sequence[float]]]) -> Graph:
-    """Return the periodic graph whose rounds have the edges (i, j) or (i, j, w_ij). The default weights are Metropolis weights.
+@dataclass(frozen=True)
+class Timing:
+    """When the links of a list of rounds exist.
+
+    Attributes:
+        period: The number of rounds, including empty ones.
+        pairs: The ends of each link, shape (E, 2).
+        rounds, weights: The round of each link, and its weight w_ij. NaN stands for the Metropolis weight in that round.
+    """
+
+    period: int
+    pairs: Array
+    rounds: Array
+    weights: Array
+
+    def only(self, links: Array) -> Timing:
+        return Timing(self.period, self.pairs[links], self.rounds[links], self.weights[links])
+
+    def merged(self) -> Timing:
+        """Return each edge of a round once, without self-loops. Within a round, the edges keep their order."""
+        low, high = np.sort(self.pairs).T
+        size = high.max(initial=0) + 1
+        _, first, edge = np.unique((self.rounds * size + low) * size + high, return_index=True, return_inverse=True)
+        differs = ~np.isclose(self.weights, self.weights[first[edge]], equal_nan=True)
+        if differs.any():
+            raise GraphError(f"round {self.rounds[differs.argmax()]} has an edge with two weights: give it one")
+        first = np.sort(first[low[first] != high[first]])
+        return self.only(first[np.argsort(self.rounds[first], kind="stable")])
+
+    def totals(self, values: Array) -> Array:
+        """Given a number for each link, return for both its ends the sum over their links in that round, shape (E, 2)."""
+        slots = self.rounds[:, None] * (self.pairs.max(initial=0) + 1) + self.pairs
+        _, slot = np.unique(slots, return_inverse=True)
+        return np.bincount(slot.ravel(), np.repeat(values, 2))[slot]
+
+    def can_mix(self) -> bool:
+        """Whether the matrices of all rounds have no negative entry."""
+        return bool((self.weights >= 0).all() and (self.totals(self.weights) <= 1 + 1e-9).all())
+
+
+def listed(graph: Graph, timing: Timing) -> None:
+    """Make `graph` cycle through the rounds of a merged `timing`, whose pairs are its agents.
 
     A round's matrix may have negative entries, as MATCHA's do, if the rounds together lead to consensus.
     """
-    agents, found = 1 + max((int(i) for edge in chain(*rounds) for i in edge[:2]), default=0), []
-    has_negative_entry = False
-    for k, edges in enumerate(rounds):
-        i, j = np.array([edge[:2] for edge in edges], np.int64).reshape(-1, 2).T
-        graph = Graph(agents, np.append(i, j), np.append(j, i), f"round {k}", connected=False)
-        metropolis = 1 / (1 + np.maximum(graph.degree[i], graph.degree[j]))
-        weights = [
-            float(edge[2]) if len(edge) > 2 else own for edge, own in zip(edges, metropolis.tolist(), strict=True)
-        ]
-        if not np.isfinite(weights).all():
-            raise GraphError(f"round {k} has a weight that is not a finite number")
-        totals = np.bincount(np.append(i, j), weights * 2, minlength=agents)
-        if totals.max() > 1 + 1e-9 or min(weights, default=0) < 0:
-            has_negative_entry = True
-        found.append(list(zip(i.tolist(), j.tolist(), weights, strict=True)))
-    if not any(len(edge) > 2 for edge in chain(*rounds)):
-        return repeated(agents, found)
-    graph = repeated(agents, found, "given")
-    with np.errstate(over="ignore", invalid="ignore"):
-        if has_negative_entry and not mixing(graph).spectral_gap > 1e-12:  # also true for NaN
+    is_default = np.isnan(timing.weights)
+    degrees = timing.totals(np.ones(len(timing.pairs)))
+    weights = np.where(is_default, 1 / (1 + degrees.max(axis=1)), timing.weights)
+    starts = np.searchsorted(timing.rounds, np.arange(timing.period + 1)).tolist()
+    given = [(timing.pairs[start:end], weights[start:end]) for start, end in pairwise(starts)]
+    graph.changes = partial(Listed, given=given, name="its own" if is_default.all() else "given")
+    if is_default.all() or replace(timing, weights=weights).can_mix():
+        return
+    with np.errstate(all="ignore"):
+        if not Listed(metropolis(graph), given).leads_to_consensus():
             raise GraphError(
                 "the weights of these rounds do not lead to consensus: give positive weights whose sum at each agent "
                 "is below 1 in each round"
             )
-    return graph
 
 
-def repeated(agents: int, rounds: Rounds, name: str = "its own") -> Graph:
-    """Return the time-varying graph that cycles through `rounds`. `name` is that of its mixing matrix."""
+def repeated(agents: int, rounds: Rounds) -> Graph:
+    """Return the time-varying graph that cycles through `rounds`."""
     graph = fixed.graph_of(agents, ((i, j) for i, j, _ in chain(*rounds)))
     given = [
         (np.array([edge[:2] for edge in one], np.int64).reshape(-1, 2), np.array([edge[2] for edge in one]))
         for one in rounds or [[]]
     ]
-    graph.changes = partial(Repeated, given=given, name=name)
+    graph.changes = partial(Repeated, given=given)
     return graph
 
 

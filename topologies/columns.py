@@ -28,6 +28,12 @@ STATE = re.compile(
     r"(?i)(^|[\W_]|is)(up|on|ok|active|alive|available|enabled|online|open|state|status|used|valid)($|[\W_])"
 )
 WEIGHT = re.compile(r"(?i)w|weights?|value")
+COUNTER = re.compile(r"(?i)(round|iteration|snapshot)s?([\W_]?(id|no|nr|number|index))?")
+TIME = re.compile(
+    rf"(?i){COUNTER.pattern.removeprefix('(?i)')}|t|ts|step|tick|frame|slot|epoch|day|hour|minute|seconds?|date"
+    r"|(date|unix|sim|contact)?[\W_]?time[\W_]?(stamp|step|slot)?([\W_]+(s|sec|seconds|ms|min|h|utc)\W?)?"
+)
+"""The names of a column that may say when a link exists."""
 TRUTH = {"false": 0.0, "no": 0.0, "f": 0.0, "n": 0.0, "true": 1.0, "yes": 1.0, "t": 1.0, "y": 1.0}
 MOST_ODD_CELLS = 3
 """A column with more different words holds text, and is no flag."""
@@ -68,7 +74,7 @@ def refuse_other_ends(columns: list[list[str]], ends: tuple[int, int], header: l
     if header and named_ends(header, CLEAR_ENDS):
         return
     names = header or []
-    excluded = {i for i, name in enumerate(names) if QUANTITY.search(name)}
+    excluded = {i for i, name in enumerate(names) if QUANTITY.search(name) or TIME.fullmatch(name)}
     if ends == (1, 2) and not named_ends(names):  # the first column is an index
         excluded.add(0)
     kinds = {i: _kind(column) for i, column in enumerate(columns[:COMPARED]) if i not in excluded}
@@ -199,6 +205,10 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
     Raises:
         GraphError: The mask has other values, or a column may be a mask as well as an attribute.
     """
+    if mask is None:
+        attributes = {name: column for name, column in attributes.items() if not TIME.fullmatch(name.strip('"'))}
+    if not attributes:
+        return
     coverage = _Coverage.of(links)
     empty_is_absent = mask is not None or coverage.all_arcs
     mask = mask or _find_mask(links, attributes, coverage, what)
@@ -213,6 +223,7 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
         )
     absent = (values == 0) | np.isnan(values) & empty_is_absent
     links.pairs = links.pairs[~absent]
+    links.unmasked = links.unmasked or links.edge_data
     links.edge_data = {name: [*compress(column, ~absent)] for name, column in links.edge_data.items()}
     links.directed = links.directed or coverage.all_arcs
     links.is_masked = True

@@ -15,11 +15,10 @@ from xml.etree import ElementTree
 import numpy as np
 
 from decentral.errors import GraphError
-from decentral.graph import Graph
 from decentral.graph.graph import columns_of
 from decentral.graph.weights import is_mixing
 
-from . import changing, layouts, measured, memory
+from . import layouts, measured, memory, rounds
 from .columns import drop_absent
 from .links import ENTRIES, MEASURED_MATRIX, MIXING_MATRIX, WEIGHTS_IGNORED, Links, Options, of_matrix
 from .readings import Reading, choose, is_consistent, reversed_share
@@ -268,7 +267,7 @@ def _sparse(matrix: Any) -> Links:
 
 
 def arrays(content: bytes, file: Path, options: Options) -> Links:
-    """A .npy or .npz file: a dense or sparse adjacency matrix, or edges of shape (E, 2) or (2, E)."""
+    """A .npy or .npz file: a dense or sparse adjacency matrix, edges of shape (E, 2) or (2, E), or rounds."""
     found = np.load(io.BytesIO(content), allow_pickle=False)
     if not isinstance(found, np.ndarray):
         with found as archive:
@@ -281,6 +280,9 @@ def arrays(content: bytes, file: Path, options: Options) -> Links:
                     f"it has the arrays {', '.join(archive.files)}; save one, or use scipy.sparse.save_npz"
                 )
             found = archive[archive.files[0]]
+    if found.ndim == 3 and found.size:
+        is_square = found.shape[1] == found.shape[2] > 3 and options.format is None
+        return rounds.of_lists(found if is_square else _loaded(json.dumps(found.tolist())), options, "NumPy")
     if found.shape == (3, 3) or options.format in ("edge-index", "neighbor-rows", "metis"):
         return _rows(_loaded(json.dumps(found.tolist())), file, options, "NumPy")
     matrix = options.format == "matrix" or (found.shape == (2, 2) and np.isin(found, (0, 1)).all())
@@ -297,8 +299,8 @@ def _loaded(text: str) -> Any:
     )
 
 
-def from_json(text: str, file: Path, options: Options) -> Links | Graph:
-    """Read any JSON layout of docs/graphs.md. Lists of edges by round give a time-varying `Graph`."""
+def from_json(text: str, file: Path, options: Options) -> Links:
+    """Read any JSON layout of docs/file-formats.md."""
     data = _loaded(text)
     while isinstance(data, dict) and (key := _wrapper(data)):
         data = data[key]
@@ -321,13 +323,20 @@ def from_json(text: str, file: Path, options: Options) -> Links | Graph:
         return _mapping(data, file, options)
     if not isinstance(data, list) or not all(isinstance(row, list | dict) for row in data):
         raise ValueError("it holds neither an object nor a list of edges or of neighbor lists")
+    if any(isinstance(edge, list) for row in data if isinstance(row, list) for edge in row) or _are_neighbor_lists(
+        data
+    ):
+        return rounds.of_lists(data, options)
     if any(isinstance(row, dict) for row in data):
         return _masked(_node_link({}, data), data, file, options)
-    if any(isinstance(edge, list) for row in data for edge in row):
-        graph = changing.given(data)
-        graph.reading = "JSON edges of each round"
-        return graph
     return _rows(data, file, options)
+
+
+def _are_neighbor_lists(data: list[Any]) -> bool:
+    """Whether each item is an object with a list for each node."""
+    if not all(isinstance(one, dict) for one in data):
+        return False
+    return any(data) and all(isinstance(others, list) for one in data for others in one.values())
 
 
 def _named_matrix(data: dict[str, Any], file: Path, options: Options) -> Links:

@@ -16,6 +16,7 @@ from decentral.graph.graph import OwnWeights
 from decentral.text_files import COMPRESSED, content_name, open_binary, open_text
 
 from .columns import drop_marked
+from .contacts import TICKS, add_timing
 from .doubts import check_names
 from .links import MIXING_MATRIX, Links, Options, assemble, neighbors, refuse_size
 
@@ -56,9 +57,9 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "decimal": ("point", "comma"), "spelling": ("exact",),
 }  # fmt: skip
 """The values of each of the `Options`."""
-COLUMNS = ("source", "target", "mask")
+COLUMNS = ("source", "target", "mask", "time")
 """The `Options` that give a column by its name or number."""
-PARAMETERS = (*CHOICES, *COLUMNS, "encoding")
+PARAMETERS = (*CHOICES, *COLUMNS, "interval", "encoding")
 LAYOUT = {
     "a table": ("format", "header", "index", "separator", "decimal", "source", "target"),
     "JSON": ("format",),
@@ -108,7 +109,7 @@ def read(path: str, /, **params: Any) -> Graph:
 
 def read_network(path: str, measured: tuple[str, ...], most_nodes: int, params: dict[str, Any]) -> Graph:
     """Like `read`, for the file of a network. `Options` describes `measured` and `most_nodes`."""
-    options = replace(_options(path, params), measured=measured, most_nodes=most_nodes)
+    options = replace(_options(path, params), measured=measured, most_nodes=most_nodes, time=False)
     graph = _graph(path, options, [*params])
     graph.name = f"file:{path}"
     if graph.doubt:  # Reports of stored runs read this file again, so a doubt must not end them.
@@ -120,12 +121,11 @@ def _graph(path: str, options: Options, given: list[str]) -> Graph:
     what = f'graph file "{path}"'
     try:
         links = _parsed(path, options, what, given)
-        if isinstance(links, Graph):
-            return links
         refuse_size(len(links.nodes), options.most_nodes, what)
         drop_marked(links, options, what)
         if links.matrix is None:
             check_names(links, options, what)
+        add_timing(links, options, what)
         graph = assemble(links, options, what)
         graph.encoding = options.encoding
         if MIXING_MATRIX in links.notes:
@@ -147,7 +147,7 @@ def is_mixing_matrix(path: str, params: Any) -> bool:
         links = _parsed(path, _options(path, own), what, [*own])
     except GraphError, OSError, MemoryError:
         return False
-    return isinstance(links, Links) and MIXING_MATRIX in links.notes
+    return MIXING_MATRIX in links.notes
 
 
 def _may_be_matrix(file: Path, what: str) -> bool:
@@ -176,7 +176,7 @@ def read_matrix(path: str, encoding: str | None = None) -> tuple[Any, list[str] 
         links = _parsed(path, options, what, [])
     except MemoryError:
         raise GraphError(f"{what} does not fit into the memory of this process") from None
-    if isinstance(links, Graph) or links.matrix is None:
+    if links.matrix is None:
         raise GraphError(f"{what} holds a graph, not a matrix. A matrix has N rows of N numbers and optional names")
     if isinstance(links.matrix, np.ndarray):
         return links.matrix, links.nodes if links.labeled else None
@@ -184,7 +184,7 @@ def read_matrix(path: str, encoding: str | None = None) -> tuple[Any, list[str] 
     return links.matrix.toarray(), None
 
 
-def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links | Graph:
+def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links:
     """The content of a file. `given` are the parameters that the user has set."""
     from . import memory
 
@@ -220,12 +220,8 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
         for key in given:
             if key in LAYOUT["a table"] and key not in LAYOUT.get(format, ()):
                 raise GraphError(f'{what} is read as {format}, where "{key}" has no effect; leave it out')
-        if suffix == ".adjlist" and options.format is None:
-            options = replace(options, format="neighbors", is_format_assumed=True)
-        if format == "JSON" and name == name_by_content(content):  # Its neighbor lists may also fit an edge list.
-            options = replace(options, format="neighbors")
-        if suffix in (".graph", ".metis") and format == "a table" and options.format is None:
-            options = replace(options, format="metis")
+        is_saved_object = format == "JSON" and name == name_by_content(content)
+        options = _with_implied_format(options, format, suffix, is_saved_object)
         if options.most_nodes and format in NODE_STARTS:
             refuse_size(len(re.findall(NODE_STARTS[format], text)), options.most_nodes, what)
         memory.require(memory.estimate(format, content), what)
@@ -236,20 +232,35 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
         kind = "" if type(error) is ValueError else f"{type(error).__name__}: "
         cause = " ".join(str(error).split()).partition(". If you trust")[0]
         raise GraphError(f'cannot read "{path}" as {format}: {kind}{cause}') from None
-    if isinstance(links, Links) and name != file.name:
+    if is_saved_object:
+        links.time = None
+    if name != file.name:
         links.notes.insert(0, "decompressed")
     return links
+
+
+def _with_implied_format(options: Options, format: str, suffix: str, is_saved_object: bool) -> Options:
+    """Return the options with what the file's name says. The neighbor lists of a saved object may also fit an edge list."""
+    if is_saved_object or (suffix == ".adjlist" and options.format is None):
+        return replace(options, format="neighbors", is_format_assumed=True)
+    if suffix in (".graph", ".metis") and format == "a table" and options.format is None:
+        return replace(options, format="metis")
+    return options
 
 
 def _options(path: str, params: dict[str, Any]) -> Options:
     for key, value in params.items():
         if key in COLUMNS:
             is_column = (type(value) is str and value) or (type(value) is int and value > 0)
-            if not is_column and not (key == "mask" and value is False):
+            if not is_column and not (key in ("mask", "time") and value is False):
                 allowed = ["the name of a column", "its number from 1"]
-                if key == "mask":
+                if key in ("mask", "time"):
                     allowed.append("false")
                 raise GraphError(f'graph file "{path}": {key} = {value!r}; allowed: {", ".join(allowed)}')
+            continue
+        if key == "interval":
+            if type(value) not in (int, float) or not 1 / TICKS <= value < np.inf:
+                raise GraphError(f'graph file "{path}": interval = {value!r}; give the duration of a round, such as 20')
             continue
         if key == "encoding":
             if not isinstance(value, str) or not value:
@@ -265,9 +276,11 @@ def _options(path: str, params: dict[str, Any]) -> Options:
             )
     if ("source" in params) != ("target" in params):
         raise GraphError(f'graph file "{path}": give both source and target, or neither')
-    if "source" in params or params.get("mask"):
+    if "source" in params or params.get("mask") or params.get("time"):
         if params.get("format", "edges") != "edges":
-            raise GraphError(f'graph file "{path}": source, target and mask apply only to edge lists; leave out format')
+            raise GraphError(
+                f'graph file "{path}": source, target, mask and time apply only to edge lists; leave out format'
+            )
         return replace(Options(**params), format="edges")
     return Options(**params)
 
@@ -313,7 +326,7 @@ def _content(file: Path, what: str) -> bytes:
         return stream.read()
 
 
-def _links(format: str, content: bytes, text: str, file: Path, options: Options) -> Links | Graph:
+def _links(format: str, content: bytes, text: str, file: Path, options: Options) -> Links:
     from . import formats, tables  # every configuration imports this module, and few read a file
 
     readers: dict[str, Any] = {

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import compress
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ from decentral.graph.numbering import node_order
 from decentral.graph.weights import is_mixing
 
 from .attributes import merged_values, value_of
+from .changing import Timing, listed
 
 WHOLE = re.compile(r"-?\d{1,30}(\.0*)?|-?\d(\.\d+)?[eE][+-]\d\d?")
 SYMMETRIZE = "set graph.params.symmetrize = true to make one-way links undirected"
@@ -38,7 +39,7 @@ class Options:
 
     Attributes:
         encoding_key: Where the user sets `encoding`, or None for a file that takes no parameters.
-        is_format_assumed: Whether `format` follows from the extension, and the user has not set it.
+        is_format_assumed: Whether `format` follows from the name of the file, and the user has not set it.
         measured: For the file of a network, the attributes in which 0 or an empty cell does not remove a link.
         most_nodes: For the file of a network, the largest allowed number of nodes.
     """
@@ -52,6 +53,8 @@ class Options:
     source: str | int | None = None
     target: str | int | None = None
     mask: str | int | None = None
+    time: str | int | None = None
+    interval: float | None = None
     separator: str | None = None
     decimal: str | None = None
     spelling: str | None = None
@@ -83,6 +86,9 @@ class Links:
         labeled: Whether that matrix names its rows.
         edge_data, node_data: The named attributes, each with a value for each pair or node.
         ids: The ids of the nodes, if the file declares them.
+        unmasked: The `edge_data` of all links, if absent ones were removed.
+        time: The attribute that certainly says when each link exists, "" if that is open, or None if none does.
+        timing: The links of each round, if the graph is time-varying.
     """
 
     format: str
@@ -102,6 +108,9 @@ class Links:
     edge_data: dict[str, list[Any]] = field(default_factory=dict)
     node_data: dict[str, list[Any]] = field(default_factory=dict)
     ids: list[str] | None = None
+    unmasked: dict[str, list[Any]] | None = None
+    time: str | None = ""
+    timing: Timing | None = None
 
     def warn(self, text: str) -> None:
         """Add a warning to those that the file already has."""
@@ -164,7 +173,8 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
         "edge{} given in both directions merged": 0 if links.twice else (arcs.size - alone.size) // 2,
         "one-way link{} made undirected": alone.size if links.directed or links.twice else 0,
     }
-    notes += [f"{count} {text.format('' if count == 1 else 's')}" for text, count in merged.items() if count]
+    if links.timing is None:
+        notes += [f"{count} {text.format('' if count == 1 else 's')}" for text, count in merged.items() if count]
     tail, head = np.divmod(np.union1d(arcs, opposite), n)
     kept = np.ones(n, bool)
     if (Graph(n, tail, head, connected=False).distances(0) < 0).any():
@@ -200,12 +210,15 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
 
 
 def _attach_attributes(graph: Graph, links: Links, nodes: list[int]) -> None:
-    """Give a graph the attributes of its links. `nodes` has the node of each agent."""
+    """Give a graph the attributes of its links, and their rounds. `nodes` has the node of each agent."""
     graph.node_attributes = {name: [column[i] for i in nodes] for name, column in links.node_data.items()}
     if links.ids:
         graph.node_ids = tuple(links.ids[i] for i in nodes)
     agent_of = np.full(len(links.nodes), -1)
     agent_of[nodes] = np.arange(len(nodes))
+    if links.timing is not None:
+        timing = replace(links.timing, pairs=agent_of[links.timing.pairs])
+        listed(graph, timing.only(timing.pairs[:, 0] >= 0))
     tail, head = agent_of[links.pairs].T
     kept = (tail >= 0) & (tail != head)
     arcs = graph.arcs_between(tail[kept], head[kept])

@@ -14,7 +14,7 @@ from decentral.graph.graph import columns_of
 
 from . import doubts, layouts, measured, sites
 from .cells import ARROW, SPREADSHEET_ERROR, Row, numeric, rows_of
-from .columns import CLEAR_ENDS, drop_absent, label, named_ends, position, refuse_other_ends
+from .columns import CLEAR_ENDS, TIME, drop_absent, label, named_ends, position, refuse_other_ends
 from .links import ENTRIES, MOST_ROWS, Links, Options, refuse_size, whole_numbers
 from .readings import Reading, choose, is_consistent, reversed_share
 
@@ -39,6 +39,8 @@ def table(text: str, file: Path, options: Options) -> Links:
             doubts.settle_thousands(entries, options.decimal, ";" in text, what)
             return entries
         options = replace(options, format=options.format or "edges")
+    if options.time is None and options.format in (None, "edges") and (time := _time_column(rows, options)):
+        options = replace(options, format="edges", time=time)
     if options.format == "neighbors":
         links = _neighbor_lists(rows, _has_list_header(rows, options))
         doubts.check_one_row_each([*map(_filled, rows)], options, what)
@@ -65,6 +67,15 @@ def table(text: str, file: Path, options: Options) -> Links:
         doubts.note_column_numbers(links, rows, text, file, what)
     doubts.settle_thousands(links, options.decimal, ";" in text, what)
     return links
+
+
+def _time_column(rows: list[Row], options: Options) -> str | None:
+    """Return the name of a column of times, if the header has one. A "t" may also be a target, or a node."""
+    header = next((row.cells for row in rows if len(_filled(row)) > 1), [])
+    if len(header) < 3 or options.header is False or any(numeric([cell]) for cell in header):
+        return None
+    names = [name for name in header if TIME.fullmatch(name) and name not in (options.source, options.target)]
+    return next((name for name in names if len(name) > 1 or named_ends(header)), None)
 
 
 def _refuse_large_network(text: str, what: str, options: Options) -> None:
@@ -501,7 +512,7 @@ def _takes_header(rows: list[Row], what: str, options: Options) -> bool:
     """Return whether the first row is a header, according to the parameters or else to its content."""
     if options.header is not None:
         return options.header
-    by_name = any(isinstance(column, str) for column in (options.source, options.target, options.mask))
+    by_name = any(isinstance(column, str) for column in (options.source, options.target, options.mask, options.time))
     by_name = by_name and options.mask not in rows[0].attributes
     return by_name or _has_header(rows, what)
 
@@ -553,6 +564,13 @@ def _apply_other_columns(
     if not header and width == 3 and ENTRIES in options.measured:
         names = ["", "", ENTRIES]
     links.edge_data |= {name: columns[i] for i, name in enumerate(names) if name and i not in ends}
+    time = None
+    if options.time:
+        time = position("time", options.time, header, width, what)
+        name = names[time] if time < len(names) else "time"
+        links.edge_data[name] = columns[time]
+        if time < min(ends) or isinstance(options.time, int):
+            links.time = name
     if width > 2:
         if options.source is None and options.index is None:
             refuse_other_ends(columns, ends, header, what)
@@ -564,11 +582,13 @@ def _apply_other_columns(
     elif options.mask is None and width > 2:
         further = [i for i in range(width) if i not in ends and not (i == 0 and len({*columns[0]}) == len(rows))]
         measurements = [i for i, name in enumerate(names) if name in options.measured]
-        drop_absent(links, {label(i, header): columns[i] for i in further if i not in measurements}, None, what)
+        drop_absent(
+            links, {label(i, header): columns[i] for i in further if i not in (time, *measurements)}, None, what
+        )
 
 
 def _end_columns(rows: list[Row], header: list[str] | None, what: str, options: Options) -> tuple[int, int]:
-    """The two columns that the parameters or the header name, or else the first two after an index."""
+    """The two columns that the parameters or the header name, or else the first two that are neither an index nor times."""
     narrowest = min((len(row.cells) for row in rows), default=0)
     if options.source is not None and options.target is not None:
         width = max((len(row.cells) for row in rows), default=2)
@@ -582,7 +602,11 @@ def _end_columns(rows: list[Row], header: list[str] | None, what: str, options: 
     index = options.index
     if index is None and header and narrowest > 2 and header[0].lower() in INDEX:
         index = len({row.cells[0] for row in rows}) == len(rows)
-    return (1, 2) if index else (0, 1)
+    others = [1, 2, 3] if index else [0, 1, 2]
+    if options.time:
+        time = position("time", options.time, header, max((len(row.cells) for row in rows), default=3), what)
+        others = [column for column in others if column != time]
+    return others[0], others[1]
 
 
 def _check(links: Links, rows: list[Row], edges: list[list[str]], what: str, labeled: bool) -> None:

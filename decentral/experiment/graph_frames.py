@@ -52,7 +52,8 @@ def labeled(frame: Any, matrix: Array) -> tuple[list[str], Array]:
 def as_csv(frame: Any) -> str:
     """Return the file of a frame that is no plain matrix. Unless the names of a narrow one say more, its edges come first."""
     header = _column_labels(frame)
-    if len(header) in (2, 3) and not topologies.named_ends(header):
+    has_times = len(header) == 3 and any(len(name) > 1 and topologies.columns.TIME.fullmatch(name) for name in header)
+    if len(header) in (2, 3) and not topologies.named_ends(header) and not has_times:
         third = ["weight"] if header[2:] == ["2"] else header[2:]
         header = ["source", "target", *third]
     text = io.StringIO()

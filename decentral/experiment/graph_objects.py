@@ -6,6 +6,8 @@ The file keeps the names of the nodes, so that rows of data and of weights find 
 import json
 import math
 import re
+from collections.abc import Sequence, Sized
+from dataclasses import dataclass
 from hashlib import sha256
 from numbers import Real
 from pathlib import Path
@@ -14,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, GraphError, listed
+from decentral.errors import ConfigError, GraphError
 from decentral.experiment import graph_frames
 from decentral.experiment.graphs import topologies
 from decentral.experiment.object_files import write_once
@@ -22,7 +24,7 @@ from decentral.graph import Graph
 from decentral.graph.attributes import of_agents, of_arcs
 from decentral.graph.graph import check_simple
 from decentral.graph.numbering import node_order
-from decentral.graph.weights import is_mixing, of_entries
+from decentral.graph.weights import is_mixing
 from decentral.state import Array
 from decentral.storage.folder import write_text
 
@@ -56,8 +58,8 @@ def table_of_graph(graph: Any, out: Path, names: bool, attributes: dict[str, str
         text = graph_frames.as_csv(topology)
         table["topology"] = "file:" + _saved(out / f"graph-{sha256(text.encode()).hexdigest()[:16]}.csv", text)
         return table
-    content = _content(topology, attributes, table.get("params", {}).get("mask"))
-    text = json.dumps(content)
+    content = _content(topology, attributes, table.get("params", {}))
+    text = json.dumps(content, default=lambda number: number.item())
     table["topology"] = "file:" + _saved(out / topologies.from_file.name_by_content(text.encode()), text)
     if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
         ids = [node["id"] for node in content["nodes"]]
@@ -93,15 +95,15 @@ def _mixing_matrix(weights: Any) -> Array:
     return rows
 
 
-def _content(topology: Any, attributes: dict[str, str], mask: Any) -> Any:
+def _content(topology: Any, attributes: dict[str, str], params: dict[str, Any]) -> Any:
     """Return a graph as JSON values: adjacency lists, named nodes and links, or the edges of each round if it is time-varying.
 
-    The links keep the attribute `mask`, and weights of which one is 0, so that the reader decides which are edges.
+    The links keep the attribute that the parameter "mask" names, and weights of which one is 0, so that the reader decides which are edges.
     """
     graph = _graph(topology)
     if graph is None:
-        return [_round(one, k) for k, one in enumerate(topology)]
-    kept = {name: values for name, values in graph.edge_attributes.items() if name == mask}
+        return _rounds(list(topology), params.get("format"))
+    kept = {name: values for name, values in graph.edge_attributes.items() if name == params.get("mask")}
     weights = graph.edge_attributes.get("weight", [])
     if any(isinstance(weight, Real) and weight == 0 for weight in weights):
         kept["weight"] = weights
@@ -144,7 +146,7 @@ def _graph(topology: Any) -> Graph | None:
         return graph
     if (edges := _edges(topology)) is not None:
         topology = nx.Graph(map(_with_attributes, edges))
-    elif isinstance(topology, list | tuple) and topology:
+    elif (isinstance(topology, list | tuple) or getattr(topology, "ndim", 0) == 3) and len(topology):
         return None
     if not hasattr(topology, "edges"):
         allowed = 'a networkx graph, an adjacency matrix, a list of edges, or a name such as "ring:16"'
@@ -163,38 +165,91 @@ def _with_attributes(edge: list[Any]) -> tuple[Any, Any, dict[str, Any]]:
     return tail, head, edge[2] if isinstance(edge[2], dict) else {"weight": edge[2]}
 
 
-def _round(graph: Any, k: int) -> list[Any]:
-    """The edges of round k, with their weights where a mixing matrix or a list gives them."""
+def _rounds(rounds: list[Any], format: str | None) -> list[Any]:
+    """Return the edges of each round. A node without any gets a self-loop, so that the reader knows of it."""
+    if all(map(_is_nested, rounds)):
+        formats = topologies.rounds.formats_of(rounds, format)
+        if len(formats) > 1:
+            raise GraphError(f"graph: {topologies.rounds.AMBIGUOUS}")
+        if formats == ["neighbors"]:
+            lists = (one.items() if isinstance(one, dict) else enumerate(one) for one in rounds)
+            return [{str(node): sorted(map(str, others)) for node, others in one} for one in lists]
+    found = [_round(one, k) for k, one in enumerate(rounds)]
+    edges = [one.edges for one in found]
+    weights = [weight for one in found for weight in one.attributes]
+    if _can_mix(found):
+        edges = [[[*edge, weight] for edge, weight in zip(one.edges, one.attributes, strict=True)] for one in found]
+    elif any(one.ignores_weights for one in found) or any(weight != 1 for weight in weights):
+        log.warning(topologies.IGNORED_WEIGHTS)
+    linked = {end for one in edges for edge in one for end in edge[:2]}
+    isolated = dict.fromkeys(node for one in found for node in one.nodes if node not in linked)
+    edges[0] += [[node, node] for node in isolated]
+    return edges
+
+
+def _is_nested(value: Any) -> bool:
+    """Whether a round is a list or a dictionary of collections."""
+    rows = list(value.values()) if isinstance(value, dict) else value
+    collection = list | tuple | set | dict | np.ndarray
+    return isinstance(rows, list | tuple) and all(isinstance(row, collection) for row in rows)
+
+
+@dataclass(frozen=True)
+class _Round:
+    """One graph of a list.
+
+    Attributes:
+        edges: Its edges, with their weights where a mixing matrix or a list gives them.
+        nodes: The nodes that it declares.
+        attributes: For a networkx graph, the "weight" of each edge.
+        ignores_weights: Whether it is a matrix with other weights.
+    """
+
+    edges: list[list[Any]]
+    nodes: Sequence[Any] = ()
+    attributes: Sequence[Any] = ()
+    ignores_weights: bool = False
+
+
+def _can_mix(rounds: list[_Round]) -> bool:
+    """Whether all edges have an attribute that can be their mixing weight."""
+    weights = [weight for one in rounds for weight in one.attributes]
+    ends = [str(end) for one in rounds for edge in one.edges for end in edge[:2]]
+    if not weights or len(ends) != 2 * len(weights) or not all(isinstance(w, Real) and w < 1 for w in weights):
+        return False
+    pairs = np.unique(ends, return_inverse=True)[1].reshape(-1, 2)
+    numbers = np.repeat(np.arange(len(rounds)), [len(one.edges) for one in rounds])
+    return topologies.changing.Timing(len(rounds), pairs, numbers, np.array(weights, np.float64)).can_mix()
+
+
+def _round(graph: Any, k: int) -> _Round:
+    """Read round k. A link of weight 0 in a networkx graph is no edge."""
     if (a := _matrix(graph)) is not None:
-        try:
-            return _round_of_matrix(graph, a)
-        except GraphError as error:
-            raise GraphError(f"graph, round {k}: {error}") from None
+        return _round_of_matrix(graph, a, k)
     if isinstance(graph, Graph):
-        return graph.edges.tolist()  # type: ignore[no-any-return]
+        return _Round(graph.edges.tolist(), range(graph.n_agents))
     if hasattr(graph, "is_directed"):
         check_simple(graph, f"round {k}")
-        return [list(edge) for edge in graph.edges]
-    edges = _edges(graph) if len(graph) else []
+        links = [(i, j, weight) for i, j, weight in graph.edges(data="weight", default=1) if i != j and weight != 0]
+        name = {node: node if isinstance(node, Real) else str(node) for node in graph}
+        return _Round([[name[i], name[j]] for i, j, _ in links], [*name.values()], [weight for *_, weight in links])
+    edges = None
+    if isinstance(graph, Sized):
+        edges = _edges(graph) if len(graph) else []
     if edges is None:
         raise ConfigError(f"graph: invalid round {graph!r:.50}: give edges, an adjacency matrix or a networkx graph")
-    return [list(edge) for edge in edges]
+    return _Round([list(edge) for edge in edges])
 
 
-def _round_of_matrix(value: Any, a: Array) -> list[Any]:
-    """The edges of a round that is given as a matrix. `a` has the entries of `value`."""
-    names = list(range(len(a)))
-    if graph_frames.is_frame(value):
-        labels, a = graph_frames.labeled(value, a)
-        if set(labels) != set(map(str, names)):
-            raise ConfigError(f"graph: a round has the nodes {listed(labels, 5)}: call them 0 to {len(a) - 1}")
-        names = [int(label) for label in labels]
-    tail, head = np.nonzero(topologies.from_file.neighbors(a, "the array"))
-    graph = Graph(len(a), tail, head, connected=False)
-    if not is_mixing(a):
-        return [[names[i], names[j]] for i, j in graph.edges.tolist()]
-    weights = of_entries(graph, a.astype(np.float64)).dense()
-    return [[names[i], names[j], float(weights[i, j])] for i, j in graph.edges.tolist()]
+def _round_of_matrix(value: Any, a: Array, k: int) -> _Round:
+    """`a` has the entries of `value`."""
+    if not graph_frames.is_frame(value):
+        edges, ignores_weights = topologies.rounds.matrix_edges(a, k)
+        return _Round(edges, range(len(a)), ignores_weights=ignores_weights)
+    labels, a = graph_frames.labeled(value, a)
+    names = [int(label) if label.isdecimal() else label for label in labels]
+    edges, ignores_weights = topologies.rounds.matrix_edges(a, k)
+    return _Round([[names[i], names[j], *weight] for i, j, *weight in edges], names, ignores_weights=ignores_weights)
 
 
 def _matrix(value: Any) -> Array | None:

@@ -3,11 +3,11 @@
 import math
 from collections import defaultdict
 from functools import cached_property
-from itertools import count
+from itertools import accumulate, count, pairwise
 
 import numpy as np
 
-from decentral.graph.time_varying import Active, Changing
+from decentral.graph.time_varying import Active, Changing, Listed
 from decentral.graph.weights import MixingMatrix
 from decentral.random import Key, Purpose
 from decentral.state import Array
@@ -18,6 +18,10 @@ MOST_ANALYZED = 256
 """Up to this many agents, eigenvalues find the growth that is too slow for a simulation. Their cost is cubic."""
 FRAGILE = 16
 """A dual step that must be this many times smaller than usual leaves the errors hardly damped."""
+LONGEST = 10_000
+"""The most rounds of a list that are simulated, and a tenth of that the most that are analyzed."""
+GOLDEN = (math.sqrt(5) - 1) / 2
+"""The fractional parts of its multiples are spread evenly, also in every n-th round."""
 
 
 class Pairing:
@@ -26,7 +30,10 @@ class Pairing:
     The edges of a static graph are colored, and so are those of each round of a periodic one. An edge that has failed in a round
     is left out. The weights of the graph are not used.
 
+    Listed rounds keep their schedule: round k uses one of its own matchings, and the next one in the next pass over the list.
+
     Attributes:
+        period: The number of rounds after which the matchings repeat. It is 0 if they are random, or a list takes very long.
         slots: The number of matchings that recur. Partners remember the size of their differences for each.
     """
 
@@ -37,9 +44,20 @@ class Pairing:
             rounds = [mixing.edges(k)[0] for k in range(mixing.period)]
         else:
             rounds = [mixing.graph.edges]
-        self._matchings = [self._partners(edges) for one in rounds for edges in color_edges(one)]
+        colored = [color_edges(one) for one in rounds]
+        self._matchings = [self._partners(edges) for one in colored for edges in one]
         self.slots = max(1, len(self._matchings))
+        self.period = len(self._matchings)
         self._usual_cycle = len(self._matchings) or max(1, math.ceil(math.log2(self._agents)))
+        self._simulated = max(1000, 150 * self.slots)
+        self._listed: list[range] = []  # the slots of each listed round
+        if isinstance(mixing, Listed):
+            self._listed = [range(*ends) for ends in pairwise(accumulate(map(len, colored), initial=0))]
+            counts = [len(slots) or 1 for slots in self._listed]
+            period = len(counts) * math.lcm(*set(counts))
+            self.period = period if period <= LONGEST / 10 else 0
+            self._usual_cycle = sum(counts)
+            self._simulated = min(max(1000, 150 * self._usual_cycle), LONGEST)
 
     @cached_property
     def cycle(self) -> int:
@@ -65,11 +83,18 @@ class Pairing:
         ]
 
     def slot(self, k: int) -> int:
-        return k % self.slots
+        if not self._listed:
+            return k % self.slots
+        passes, position = divmod(k, len(self._listed))
+        slots = self._listed[position] or range(1)
+        first = int(position * GOLDEN % 1 * len(slots))  # A lasting contact gets its turn within one pass, too.
+        return slots[(first + passes) % len(slots)]
 
     def partners(self, k: int) -> Array:
         """Return the partner of each agent in round k, shape (N,). An agent that sits out is its own partner."""
         mixing = self._mixing
+        if self._listed and not self._listed[k % len(self._listed)]:
+            return np.arange(self._agents)
         if not self._matchings:
             return self._partners(mixing.edges(k)[0] if isinstance(mixing, Changing) else mixing.graph.edges)
         partners = self._matchings[self.slot(k)]
@@ -86,7 +111,7 @@ class Pairing:
         """
         x = np.zeros(self._agents)
         dual = Key(0, Purpose.GRAPH, 0, np.arange(self._agents)).uniform(1)[:, 0] - 0.5
-        errors = np.zeros(max(1000, 150 * self.slots))
+        errors = np.zeros(self._simulated)
         for k in range(len(errors)):
             _model_round(x, dual, self.partners(k), gain)
             errors[k] = np.abs(dual).max()
@@ -100,15 +125,16 @@ class Pairing:
 
         It is computed only if an agent sits out in most rounds. Failures of edges are left out.
         """
+        matchings = [self.partners(k) for k in range(self.period)] if self._listed else self._matchings
         meetings = np.zeros(self._agents)
-        for partners in self._matchings:
+        for partners in matchings:
             meetings += partners != np.arange(self._agents)
-        if self._agents > MOST_ANALYZED or 2 * meetings.min() >= len(self._matchings):
+        if self._agents > MOST_ANALYZED or 2 * meetings.min() >= len(matchings):
             return False
         x, dual = np.vsplit(np.eye(2 * self._agents), 2)
         x -= x.mean(axis=0)
         dual -= dual.mean(axis=0)
-        for partners in self._matchings:
+        for partners in matchings:
             _model_round(x, dual, partners, gain)
         radius = np.abs(np.linalg.eigvals(np.vstack([x, dual]))).max()
         return bool(radius > 1 + 1e-5)  # A disconnected graph has the radius 1, up to rounding.

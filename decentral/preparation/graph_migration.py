@@ -39,11 +39,13 @@ class StoredGraph:
         folder: The run folder.
         facts: The entry "graph" of run.json. Only "order" is certain: large graphs lack "arcs", and run.json may be lost.
         gone: The agents that the recorded graph lacks, in order of removal.
+        ignores_times: Whether only the release of the run tells that a table of contacts was a static graph.
     """
 
     folder: Path
     facts: GraphFacts
     gone: list[int]
+    ignores_times: bool = False
 
     @classmethod
     def read(cls, e: Experiment, own_folder: Path, ranks: Ranks, checkpoint: Checkpoint | None) -> StoredGraph:
@@ -62,7 +64,9 @@ class StoredGraph:
             facts.order = "text"
         lost_later = checkpoint.lost_agents if checkpoint else []
         never_there = [agent for agent in e.gone if agent not in lost_later]
-        return cls(Path(folder), facts, never_there + lost)
+        return cls(
+            Path(folder), facts, never_there + lost, not facts.agents and Former.STATIC_CONTACTS.holds_in(version)
+        )
 
     def with_order(self, e: Experiment) -> Experiment:
         """Return the experiment with the recorded numbering."""
@@ -71,7 +75,7 @@ class StoredGraph:
     def build(self, e: Experiment) -> Graph:
         """Return the graph of the run, without the agents `e.gone`. Raise ConfigError if it cannot be rebuilt."""
         if not self.facts.agents:
-            return build_graph(e)
+            return build_graph(_with_params(e, {"time": False}) if self.ignores_times else e)
         graph = self._from_file(e)
         if graph is None:
             # The file comes first, because only it has the edges of lost agents and the nodes of other components.
@@ -90,8 +94,9 @@ class StoredGraph:
         """Yield graph.params that settle what earlier releases decided by themselves. They recorded no UTF-16."""
         encodings = ["cp1252"] if "Windows-1252" in (self.facts.read or "") else ["utf-8", "utf-16"]
         layouts: list[dict[str, Any]] = [{}, {"mask": False}, self._layout(), {"format": "neighbors"}]
+        layouts.append({"format": "edges"})
         for encoding, decimal, layout in product(encodings, [{}, {"decimal": "point"}], layouts):
-            yield {"encoding": encoding, "spelling": "exact"} | decimal | layout
+            yield {"encoding": encoding, "spelling": "exact", "time": False} | decimal | layout
 
     def _layout(self) -> dict[str, Any]:
         """Return the graph.params that select the recorded format and columns."""
@@ -116,6 +121,8 @@ class StoredGraph:
 
     def _matches(self, graph: Graph) -> bool:
         facts = self.facts
+        if (facts.messages is None) != (graph.changes is None):
+            return False
         if facts.names and list(facts.names) != list(graph.names or ()):
             return False
         if facts.arcs is not None and facts.arcs != graph.edges.tolist():
@@ -126,7 +133,8 @@ class StoredGraph:
 
     def _from_edges(self, e: Experiment) -> Graph:
         """Return the graph of the recorded edges. Each lost agent is a leaf, whose removal changes no other edge."""
-        if self.facts.arcs is None or not set(self.gone) <= set(e.gone):
+        has_listed_rounds = self.facts.messages is not None and "active" not in e.graph.params
+        if self.facts.arcs is None or has_listed_rounds or not set(self.gone) <= set(e.gone):
             raise ConfigError(
                 f"{self.folder} was computed on {self.facts.agents} agents and {self.facts.edges} edges. "
                 f"{e.graph.topology} is now read as another graph, and run.json does not list all edges: continue the "

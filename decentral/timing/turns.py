@@ -55,7 +55,7 @@ class Turns:
         if isinstance(self.weights, Changing):
             period = self.weights.period
         if period and self._pairing is not None:
-            return self._pairing.slots
+            return self._pairing.period
         return period
 
     def clients(self, k: int) -> Array:

@@ -1,5 +1,7 @@
 """The matchings of static and time-varying graphs, and the topology "one-peer"."""
 
+import json
+
 import networkx as nx
 import numpy as np
 import pytest
@@ -101,3 +103,31 @@ def test_one_peer_is_the_exponential_graph_for_a_power_of_two() -> None:
     pairing = pairing_of("one-peer:16")
     for k in range(4):
         np.testing.assert_array_equal(pairing.partners(k), np.arange(16) ^ 2**k)
+
+
+def listed(folder, rounds) -> Pairing:
+    (folder / "rounds.json").write_text(json.dumps(rounds))
+    return pairing_of(f"file:{folder / 'rounds.json'}")
+
+
+def test_listed_rounds_keep_their_schedule(tmp_path) -> None:
+    rounds = [[], [(0, 1), (0, 2), (0, 3)], [], [(1, 2), (3, 4)], [(2, 3), (2, 4)]]
+    pairing = listed(tmp_path, rounds)
+    assert (pairing.slots, pairing.period) == (6, 30)
+    for k, edges in enumerate(rounds):
+        used = [pairs_of(pairing.partners(k + 5 * turn)) for turn in range(6)]
+        assert set().union(*used) == set(edges) and all(used) == bool(edges)
+
+
+@pytest.mark.parametrize("empty", [0, 1, 3])
+def test_lasting_contacts_take_turns_within_one_pass(empty, tmp_path) -> None:
+    ring = [(i, i + 1) for i in range(5)] + [(0, 5)]
+    pairing = listed(tmp_path, ([ring] + [[]] * empty) * 100)
+    assert set().union(*(pairs_of(pairing.partners(k)) for k in range(24))) == set(ring)
+
+
+def test_a_long_list_is_not_simulated_for_many_passes(tmp_path, monkeypatch) -> None:
+    pairing = listed(tmp_path, [[(0, 1), (2, 3)], [(1, 2), (0, 3)]] * 1000)
+    simulated = []
+    monkeypatch.setattr("decentral.graph.pairing._model_round", lambda *_: simulated.append(1))
+    assert pairing.cycle == 2000 and len(simulated) == 10_000

@@ -1,5 +1,6 @@
 """Graphs that change from round to round: their matrices, when all agents agree, and what is sent."""
 
+import json
 import math
 from pathlib import Path
 from typing import Any
@@ -78,31 +79,56 @@ def test_matchings_halve_the_error_at_the_expected_rate() -> None:
     w, x = weights_of("matchings:10"), np.random.default_rng(0).normal(size=(10, 1))
     x -= x.mean()
     left = [(w.at(k).apply(x) ** 2).sum() / (x**2).sum() for k in range(2000)]
-    assert w.rate == pytest.approx(8 / 18)
+    assert w.spectral_gap == pytest.approx(1 - 8 / 18)
     assert np.mean(left) == pytest.approx(8 / 18, abs=5 * np.std(left) / 2000**0.5)
 
 
 @pytest.mark.parametrize("spec", ["torus:3x4", "star:6"])
 def test_active_edges_on_average(spec: str) -> None:
-    """E[W_k] = I − p (I − W), and the rate is the largest eigenvalue of E[W_k²], a bound where weights differ."""
+    """E[W_k] = I − p (I − W)."""
     p, w, always = 0.4, weights_of(f"{spec},active=0.4"), weights_of(spec)
     eye = np.eye(w.graph.n_agents)
     np.testing.assert_allclose(w.dense(), eye - p * (eye - always.dense()), atol=1e-15)
     drawn = np.array([w.at(k).dense() for k in range(4000)])
     np.testing.assert_allclose(drawn.mean(axis=0), w.dense(), atol=0.03)
-    second = (drawn @ drawn).mean(axis=0) - 1 / len(eye)
-    assert np.linalg.eigvalsh(second)[-1] == pytest.approx(w.rate, abs=0.02)
 
 
-def test_the_rate_of_given_rounds(tmp_path: Path) -> None:
-    """Two rounds that never agree: the long run has the largest eigenvalue of their product."""
-    file = tmp_path / "rounds.json"
-    file.write_text("[[[0, 1], [2, 3]], [[1, 2, 0.3]]]")
-    w = weights_of(f"file:{file}")
+def gap_of(matrix: Any) -> float:
+    return float(1 - np.abs(np.linalg.eigvalsh(matrix - 1 / len(matrix))).max())
+
+
+def listed(folder: Path, rounds: Any) -> Any:
+    (folder / "rounds.json").write_text(json.dumps(rounds))
+    return weights_of(f"file:{folder / 'rounds.json'}")
+
+
+@pytest.mark.parametrize("spec", SPECS)
+def test_the_gap_is_that_of_the_mean_matrix(spec: str) -> None:
+    w = weights_of(spec)
+    mean = np.mean([w.at(k).dense() for k in range(w.period or 2000)], axis=0)
+    assert w.spectral_gap == pytest.approx(gap_of(mean), abs=1e-11 if w.period else 0.03)
+
+
+@pytest.mark.parametrize("agents", [7, 8, 10, 12, 16, 17, 256])
+def test_one_peer_lies_between_the_ring_and_the_complete_graph(agents: int) -> None:
+    ring, one_peer, complete = (
+        weights_of(f"{name}:{agents}").spectral_gap for name in ("ring", "one-peer", "complete")
+    )
+    assert ring < one_peer < complete / 2
+
+
+@pytest.mark.parametrize("count", [1, 100, 200, 2000])
+def test_the_gap_of_a_list_does_not_depend_on_its_length(count: int, tmp_path: Path) -> None:
+    ring = [[i, (i + 1) % 8] for i in range(8)]
+    w = listed(tmp_path, [ring] * count)
+    assert (w.spectral_gap, w.exact) == (pytest.approx(weights_of("ring:8").spectral_gap), None)
+    assert listed(tmp_path, [ring, []] * count).spectral_gap == pytest.approx(w.spectral_gap / 2)
+
+
+def test_listed_rounds_have_their_own_weights_or_those_of_metropolis(tmp_path: Path) -> None:
+    w = listed(tmp_path, [[[0, 1], [2, 3]], [[1, 2, 0.3]]])
     assert w.at(2).dense()[0].tolist() == [0.5, 0.5, 0, 0] and w.at(3).dense()[1].tolist() == [0, 0.7, 0.3, 0]
-    product = w.at(1).dense() @ w.at(0).dense() - 0.25
     assert w.exact is None
-    assert w.rate == pytest.approx(np.abs(np.linalg.eigvals(product)).max(), rel=1e-6)
 
 
 def test_a_matching_costs_one_message_an_agent() -> None:
@@ -156,7 +182,7 @@ def test_rounds_may_have_negative_entries(as_matrices: bool, tmp_path: Path) -> 
     np.testing.assert_allclose(outcome.x, np.linalg.multi_dot([*matrices[::-1] * 2, start]), atol=1e-14)
 
 
-def test_what_does_not_fit_is_refused() -> None:
+def test_what_does_not_fit_is_refused(tmp_path: Path) -> None:
     for spec, rule, message in (
         ("one-peer-exponential:12", "metropolis", "8 and 16 are nearest"),
         ("ring:8,active=0", "metropolis", "a probability above 0"),
@@ -174,7 +200,7 @@ def test_what_does_not_fit_is_refused() -> None:
         ([[(0, 1)], [(2, 3)]], "not connected"),
     ):
         with pytest.raises(GraphError, match=message):
-            topologies.changing.given(rounds)
+            listed(tmp_path, rounds)
 
 
 @pytest.mark.parametrize("spec", SPECS)
