@@ -190,6 +190,7 @@ def _refuse_other_separators(lines: list[str], separator: str, what: str) -> Non
         return not {row[0] for row in rows}.isdisjoint(row[1] for row in rows if row[1:])
 
     names = {mark: name for name, mark in SEPARATORS.items()}
+    lines = [re.sub(r"(?<=\d{4}-\d\d-\d\d) (?=\d\d:)", "T", line) for line in lines]  # a date and its time
     if separator in " \t" or _has_only_decimal_commas(lines, separator):
         return
     is_graph = has_common_names([[cell.strip() for cell in line.split(separator)] for line in lines])

@@ -100,6 +100,20 @@ def refuse_other_ends(columns: list[list[str]], ends: tuple[int, int], header: l
             )
 
 
+def column_of_times(columns: list[list[str]]) -> int | None:
+    """Return the number of the first or third of some unnamed columns, if it ascends while the pairs of the other two recur."""
+    first, second, third = columns[:3]
+    candidates = {3: (third, first, second)}
+    if _overlap(second, third) > max(0.5, 2 * _overlap(first, second)):
+        candidates[1] = (first, second, third)
+    for number, (cells, *ends) in candidates.items():
+        times = _values(cells)
+        recurs = len(set(zip(cells, *ends, strict=True))) > len(set(zip(*ends, strict=True)))
+        if recurs and times is not None and (np.diff(times) >= 0).all():
+            return number
+    return None
+
+
 def _are_twins(header: list[str], ends: tuple[int, int]) -> bool:
     """Return whether these two columns, and no others, share a name up to an affix, as "site1" and "site2" do."""
     stems = [re.sub(r"\d+$|[\W_][a-z]$|^(from|to|source|target)|(from|to)$", "", name.lower()) for name in header]

@@ -1,6 +1,7 @@
 """Turn a table of contacts, which has the time of each link, into the rounds of a time-varying graph."""
 
 import math
+import re
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -22,6 +23,8 @@ TICKS = 1_000_000
 MOST_ROUNDS = 1_000_000
 SPARSEST = 100
 """Times are irregular if their common step would leave contacts in fewer than one of so many rounds."""
+START = re.compile(r"(?i)(t|time)?[\W_]?(start|begin|onset)[\W_]?(time)?")
+END = re.compile(r"(?i)(t|time)?[\W_]?(end|stop|terminus|duration)[\W_]?(time)?")
 
 
 def add_timing(links: Links, options: Options, what: str) -> None:
@@ -29,6 +32,13 @@ def add_timing(links: Links, options: Options, what: str) -> None:
     if options.time is False or links.timing is not None or (links.time is None and options.time is None):
         return
     name = links.time or options.time or next(filter(TIME.fullmatch, links.edge_data), None)
+    start = name or next(filter(START.fullmatch, links.edge_data), None)
+    if start and not options.time and (end := next(filter(END.fullmatch, links.edge_data), None)):
+        links.doubt = links.doubt or (
+            f'{what} has the columns "{start}" and "{end}", but the durations of contacts are not read. List each contact '
+            f'in each of its rounds, or set graph.params.time = "{start}" to use only its start, or false for a static graph'
+        )
+        return
     if name is None:
         if options.interval is not None:
             raise GraphError(f"{what}: interval needs a column of times; name it in graph.params.time")

@@ -14,7 +14,7 @@ from decentral.graph.graph import columns_of
 
 from . import doubts, layouts, measured, sites
 from .cells import ARROW, SPREADSHEET_ERROR, Row, numeric, rows_of
-from .columns import CLEAR_ENDS, TIME, drop_absent, label, named_ends, position, refuse_other_ends
+from .columns import CLEAR_ENDS, TIME, column_of_times, drop_absent, label, named_ends, position, refuse_other_ends
 from .links import ENTRIES, MOST_ROWS, Links, Options, refuse_size, whole_numbers
 from .readings import Reading, choose, is_consistent, reversed_share
 
@@ -571,6 +571,11 @@ def _apply_other_columns(
         links.edge_data[name] = columns[time]
         if time < min(ends) or isinstance(options.time, int):
             links.time = name
+    if width > 2 and not header and options.time is None and (number := column_of_times(columns)):
+        links.doubt = (
+            f"{what}: column {number} may have the times of contacts. "
+            f"Set graph.params.time = {number} for a time-varying graph, or false for a static one"
+        )
     if width > 2:
         if options.source is None and options.index is None:
             refuse_other_ends(columns, ends, header, what)

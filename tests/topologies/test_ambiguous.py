@@ -60,7 +60,8 @@ def test_a_table_with_other_possible_ends_must_name_them(case):
     with pytest.raises(GraphError) as caught:
         build(saved(rows))
     assert f"source = {json.dumps(source)}, target = {json.dumps(target)}" in str(caught.value)
-    assert edges(f"a.csv,source={source},target={target}") == SORTED
+    static = ",time=false" if case == "times" else ""
+    assert edges(f"a.csv,source={source},target={target}{static}") == SORTED
 
 
 @pytest.mark.parametrize("header", [[], [("x", "y", "km")], [("site1", "site2", "other")], [("from", "to", "other")]])

@@ -162,6 +162,11 @@ def test_a_counter_of_rounds_keeps_its_gaps_and_a_table_needs_no_header():
     assert len(matrices_of(written("g.txt", "7 8 0\n8 9 1\n7 9 3\n"), time=3)) == 4
 
 
+def test_the_space_in_a_timestamp_is_no_separator():
+    text = "rssi,timestamp,source,target\n-70,2024-05-31 14:30:00,0,1\n-80,2024-05-31 14:31:00,1,2\n"
+    assert len(matrices_of(written("g.csv", text))) == 2
+
+
 def test_rows_without_an_edge_extend_the_trace():
     assert len(matrices_of(written("g.csv", "time,u,v,connected\n0,0,1,0\n1,0,1,1\n2,1,2,1\n3,1,2,0\n"))) == 4
     assert len(matrices_of(written("g.csv", "time,u,v\n0,0,0\n1,0,1\n1,1,0\n2,1,2\n3,0,0\n"))) == 4
@@ -188,6 +193,10 @@ def test_a_time_that_may_be_a_delay_needs_a_choice():
         ("time,u,v\n0,0,1\nnoon,1,2", {}, '"noon" is no time'),
         ("time,u,v\n0,0,1\n,1,2", {}, '"" is no time'),
         ("time,u,v,weight\n0,0,1,0.2\n0,1,0,0.3", {}, "round 0 has an edge with two weights"),
+        ("source,target,start_time,end_time\n0,1,0,5", {}, "durations of contacts are not read"),
+        ("time,u,v,duration\n0,0,1,5", {}, "durations of contacts are not read"),
+        ("20 7 8\n20 9 7\n40 8 9\n40 7 8\n80 7 8", {}, "graph.params.time = 1 for a time-varying"),
+        ("7 8 20\n9 7 20\n8 9 40\n7 8 80", {}, "graph.params.time = 3 for a time-varying"),
         ("time,u,v\n0,0,1", {"interval": 0}, "give the duration of a round"),
         ("time,u,v\n0,0,1", {"time": "tim"}, 'did you mean "time"'),
         ("source,target\n0,1", {"interval": 5}, "needs a column of times"),
