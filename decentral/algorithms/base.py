@@ -60,6 +60,13 @@ class Fallback(NamedTuple):
     drawback: str
 
 
+class Overruled(NamedTuple):
+    """The `value` with which a method runs in place of a key's own, and the `reason`."""
+
+    value: Any
+    reason: str
+
+
 class State(Protocol):
     """Arrays of a method; `x` (n, d) is the iterate."""
 
@@ -120,6 +127,8 @@ class Algorithm(Protocol):
     """Average number of vectors exchanged with each neighbor per round. Used for cost estimates; runs count bytes."""
     floor: ClassVar[str | None] = None
     """Why constant step sizes leave an error floor even with exact gradients, or None if the method is exact."""
+    scales_messages: ClassVar[bool] = False
+    """Whether it magnifies its messages as they shrink, so that a compressor with an absolute error leaves no floor."""
     changing: ClassVar[bool] = False
     """Whether the method supports time-varying graphs. If so, its state has only `Agents` rows."""
     common: ClassVar[bool] = False
@@ -233,6 +242,10 @@ class Algorithm(Protocol):
     def check_chosen_values(self, chosen: Any, facts: Facts) -> list[str]:
         """Return warnings, like `check`, on what "auto" has made of this method. `chosen` is the result of `tuned`."""
         return []
+
+    def overruled_keys(self, facts: Facts) -> dict[str, Overruled]:
+        """Return the keys whose values cannot hold with the others. A run refuses a given one, and records what runs."""
+        return {}
 
     def unused_keys(self) -> list[str]:
         """Return the keys that have no effect with the values of the others. A run does not show them."""

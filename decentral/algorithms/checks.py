@@ -1,5 +1,6 @@
 """Checks that methods share: `check_*` raise ConfigError, and `warn_*` return warnings for `Algorithm.check`."""
 
+import json
 from typing import Any
 
 from decentral.algorithms.family import own_annotations
@@ -78,6 +79,14 @@ def check_scale(method: Any) -> None:
     check_positive(method, "scale")
     if not 0 < method.scale_decay < 1:
         raise ConfigError(f"algorithm.scale_decay = {method.scale_decay}: give a number between 0 and 1")
+
+
+def refusal_of_overruled(method: Any, key: str, reason: str) -> ConfigError:
+    """Return the error for a given value of one of the method's `overruled_keys`."""
+    return ConfigError(
+        f"algorithm.{key} = {json.dumps(getattr(method, key))} of {method.label} cannot hold, because {reason}: "
+        f"leave {key} out"
+    )
 
 
 def warn_mixing_step(method: Any, limit: float) -> list[str]:

@@ -144,6 +144,7 @@ class DynaCOLD(COLD):
     scale_decay: float = 0.98
     name: ClassVar[str] = "dyna-cold"
     label: ClassVar[str] = "Dyna-COLD"
+    scales_messages: ClassVar[bool] = True
     origin: ClassVar[str] = "reading"
 
     def __post_init__(self) -> None:

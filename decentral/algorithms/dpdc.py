@@ -228,6 +228,7 @@ class DPDC3(DPDC):
     scale_decay: float = 0.98
     name: ClassVar[str] = "dpdc3"
     label: ClassVar[str] = "DPDC-3"
+    scales_messages: ClassVar[bool] = True
     ignores_mixing: ClassVar[bool] = True
     origin: ClassVar[str] = "paper"
     step_units: ClassVar[tuple[str, ...] | None] = ()

@@ -1,4 +1,4 @@
-"""Why the error of a run stops falling at constant step sizes. Only causes that its configuration has are named."""
+"""The causes of an error floor. `experiment.error_floor` tells which of them a run has."""
 
 from typing import Any
 
@@ -17,15 +17,13 @@ CONDITIONAL = (ADAMW_FLOOR, LOCAL_FLOOR, COMPRESSION_FLOOR)
 """The values of `Algorithm.floor` that describe a method's usual keys. With other keys it may be exact."""
 
 
-def floor_reason(method: Any, estimator: Any, agents: int, is_random: bool) -> str | None:
-    """Return the reason for an error floor, or None if the run converges to the optimum.
+def of_method(method: Any, estimator: Any, agents: int) -> list[str]:
+    """Return the causes that lie in a method and its estimator."""
+    return [*_of_recursion(method, agents), *_of_estimator(estimator)]
 
-    The configuration does not tell which of several causes is the largest, so all of them are listed.
-    `is_random` says whether even a gradient over all samples is random, as with dropout or with sampled snapshots.
-    """
-    causes = [*_of_method(method, agents), *_of_estimator(estimator)]
-    if is_random and MINIBATCH_FLOOR not in causes:
-        causes.append(SNAPSHOT_FLOOR)
+
+def in_words(causes: list[str]) -> str | None:
+    """Return one text for these causes, or None if there are none."""
     causes = list(dict.fromkeys(causes))
     if not causes:
         return None
@@ -34,7 +32,7 @@ def floor_reason(method: Any, estimator: Any, agents: int, is_random: bool) -> s
     return f"possible causes: {'; '.join(causes)}"
 
 
-def _of_method(method: Any, agents: int) -> list[str]:
+def _of_recursion(method: Any, agents: int) -> list[str]:
     if not method.floor:
         return []
     causes = []

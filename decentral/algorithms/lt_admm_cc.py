@@ -73,7 +73,8 @@ Args:
     edge_reference: The step size η_s of form A, which is 1 with "full" and η_x with "damped". Forms B to D always use η_x.
     edge_update: The update of form A or E, which is "zero-sum", "plain", or in form E "slow-dual". The default "auto"
         takes one whose corrections sum to zero if it is stable with the other values, and otherwise "plain".
-        If the run proves unstable all the same, a restart tries "plain".
+        If the run proves unstable all the same, a restart tries "plain". A given "zero-sum" is refused if the
+        compressor is not unbiased, or if the form lacks the last term of (6).
 
 State:
     x (n, d): The models of the local agents.
@@ -118,7 +119,7 @@ from typing import Any, ClassVar
 
 from decentral import logs
 from decentral.algorithms import lt_admm_cc_values as values
-from decentral.algorithms.base import LOCAL_STEPS, PLAIN, Fallback, departures
+from decentral.algorithms.base import LOCAL_STEPS, PLAIN, Fallback, Overruled, departures
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.family import built_in_recursion
@@ -248,6 +249,11 @@ class LTADMMCC(Keys):
 
     def check_chosen_values(self, chosen: LTADMMCC, facts: Facts) -> list[str]:
         return values.warn_of_plain_update(self, chosen, facts)
+
+    def overruled_keys(self, facts: Facts) -> dict[str, Overruled]:
+        if built_in_recursion(self) is None:  # A subclass with its own `round` makes its own update.
+            return {}
+        return values.overruled(self, facts.d)
 
     def unused_keys(self) -> list[str]:
         if self.form == "auto":

@@ -5,7 +5,7 @@ from math import nan, sqrt
 from typing import NamedTuple
 
 from decentral.algorithms import stability
-from decentral.algorithms.base import PLAIN, Fallback, auto, is_auto
+from decentral.algorithms.base import PLAIN, Fallback, Overruled, auto, is_auto
 from decentral.algorithms.checks import warn_unbiased
 from decentral.algorithms.compression_error import contraction, lag, variance
 from decentral.algorithms.facts import Facts, graph_facts
@@ -67,6 +67,20 @@ def chosen_update(method: Keys, facts: Facts) -> str:
     if allows_last_term(method, facts.d) and _zero_sum_is_stable(method, facts):
         return "zero-sum"
     return "plain"
+
+
+def overruled(method: Keys, d: int) -> dict[str, Overruled]:
+    """Return the plain update if it runs in place of the zero-sum update. Without compression, they are the same."""
+    compressor = method.compressor
+    if method.edge_update != "zero-sum" or compressor.omega(d) == 0 or has_last_term(method, d):
+        return {}
+    if method.form not in ("A", "E"):
+        reason = f"only forms A and E have it, and this run has form {method.form}"
+    elif compressor.omega(d) is None:
+        reason = f'it needs an unbiased compressor such as "quantize:4", and {compressor.name} does not count as one'
+    else:
+        reason = f"form E has it up to relaxation = {ZERO_SUM_RELAXATION}, and this run has {method.relaxation:g}"
+    return {"edge_update": Overruled("plain", reason)}
 
 
 def fallback(method: Keys, facts: Facts) -> Fallback | None:
@@ -207,9 +221,11 @@ def warnings(method: Keys, facts: Facts) -> list[str]:
 
 
 def warn_of_plain_update(configured: Keys, method: Keys, facts: Facts) -> list[str]:
-    """Return a warning if "auto" has left an unbiased compressor with the plain update. `method` has the chosen values."""
-    if configured.edge_update != "auto" or method.edge_update != "plain" or not allows_last_term(method, facts.d):
+    """Return a warning if "auto" has chosen the plain update. `method` has the chosen values."""
+    if configured.edge_update != "auto" or method.edge_update != "plain" or method.form not in ("A", "E"):
         return []
+    if not allows_last_term(method, facts.d):
+        return _warn_absolute_error(method)
     if is_too_relaxed(method):
         return _warn_too_relaxed(method)
     if _zero_sum_is_stable(method, facts):  # A stored run has fixed the update.
@@ -222,6 +238,16 @@ def warn_of_plain_update(configured: Keys, method: Keys, facts: Facts) -> list[s
     return [
         f'the zero-sum update of {method.label} can be unstable with these values, so the run has edge_update = "plain". '
         f"The {MOVES_MEAN}. If they matter, {remedy}"
+    ]
+
+
+def _warn_absolute_error(method: Keys) -> list[str]:
+    """A relative compressor that rules out the zero-sum update has the warning of `_warn_biased`."""
+    if method.compressor.relative:
+        return []
+    return [
+        f'with the compressor {method.compressor.name}, {method.label} has edge_update = "plain". The {MOVES_MEAN}. '
+        'If they matter, use an unbiased compressor, such as "quantize:4"'
     ]
 
 

@@ -10,7 +10,7 @@ METHODS = ("init", "round", "tuned", "check", "check_mixing", "optimizer_rule")
 """The members that runs need, and that no parameter can stand for."""
 OPTIONAL = (
     "rescale", "ceilings", "dual_step_excess", "dual_speed", "needs_slow_reference", "over_relaxed_values",
-    "restart_fallback", "check_chosen_values", "unused_keys", "for_failing_edges", "safe_mixing_step",
+    "restart_fallback", "check_chosen_values", "unused_keys", "for_failing_edges", "safe_mixing_step", "overruled_keys",
 )  # fmt: skip
 """The other methods of `Algorithm`."""
 NO_NUMBERS = ("name", "cite", "auto_choices", "search_ranges")

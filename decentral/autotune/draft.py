@@ -12,6 +12,7 @@ from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.amplifiers import STEP, biased_gossip, fragile_key
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices
+from decentral.algorithms.checks import refusal_of_overruled
 from decentral.algorithms.choice import Choice, Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, modelled_choices, progress, space, workload
@@ -301,6 +302,14 @@ class Draft(Choice):
         for name, (source, detail) in origins.items():
             if source is Source.SEARCH:
                 origins[name] = Origin(Source.DERIVED, f"from {detail}, {self.first.derivation}")
+
+    def enter_overruled_keys(self, has_begun: bool) -> None:
+        """Enter the values that run in place of those that cannot hold. Refuse a given one, unless the run has begun."""
+        method = replace(self.method, **scalars(self.parameters))
+        for key, (value, reason) in method.overruled_keys(self.facts).items():
+            if self.origins[key].source is Source.GIVEN and not has_begun:
+                raise refusal_of_overruled(method, key, reason)
+            self.set({key: value}, Source.FORMULA, reason)
 
     def drop_unused_keys(self) -> None:
         """A key that the method's form does not use has no origin, and so is not shown."""

@@ -25,8 +25,3 @@ class Method(Algorithm, Protocol):
 
 def method_of(setup: Setup) -> Method:
     return cast(Method, setup.method)
-
-
-def has_floor(method: Method, facts: Facts) -> bool:
-    """Whether constant step sizes leave an error."""
-    return bool(method.floor) or facts.estimator == "sgd"

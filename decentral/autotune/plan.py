@@ -17,10 +17,11 @@ from decentral.algorithms.run_length import UNLIMITED
 from decentral.autotune import constants as c
 from decentral.autotune import prices, surrogate
 from decentral.autotune.meter import has_error_level
-from decentral.autotune.method import Method, has_floor, method_of
+from decentral.autotune.method import Method, method_of
 from decentral.autotune.space import open_keys
 from decentral.errors import counted
 from decentral.estimators import LOCAL
+from decentral.experiment.error_floor import floor_follows_step
 from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.problems.consensus import Consensus
@@ -175,7 +176,7 @@ def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], k
         return Plan(why_held)
     if is_sgd and not strong:
         plan = replace(plan, keys=(STEP, *open_ranges(method)))
-    if has_floor(method, facts):
+    if floor_follows_step(setup):
         return replace(plan, rounds=setup.rounds or UNLIMITED)
     return plan
 
@@ -199,7 +200,7 @@ def _why_step_is_held(setup: Setup, facts: Facts, target: Mapping[str, float], p
         is_free = STEP in plan.keys and method.usual_step is None and not method.personalized
         if not is_free or plan.place is Place.SURROGATE:
             return "the method has an error floor"
-    elif method.floor and not has_error_level(target):
+    elif floor_follows_step(setup) and not has_error_level(target):
         return "the method has an error floor"
     return ""
 
@@ -212,7 +213,7 @@ def _without_surrogate(setup: Setup, facts: Facts) -> Plan:
         why = "the problem is nonsmooth"
         if not exceeds_one_rank(setup, facts) and not (setup.data and setup.data.shares):
             place, rounds = Place.PROBLEM, REFINING_ROUNDS
-    if method.floor or facts.estimator == "sgd" or setup.schedule is not None or not is_auto(method, STEP):
+    if floor_follows_step(setup) or setup.schedule is not None or not is_auto(method, STEP):
         return Plan(f"{why}, so only the constant step size of an exact method is searched")
     samples = rounds * tuned_steps(method, facts) * facts.batch
     if facts.stochastic and samples < TELLING_PASSES * facts.samples:

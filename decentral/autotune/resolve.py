@@ -6,6 +6,7 @@ from typing import Any
 
 from decentral.algorithms.amplifiers import STEP
 from decentral.algorithms.base import Algorithm, open_choices
+from decentral.algorithms.checks import refusal_of_overruled
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
 from decentral.autotune import measured_error, progress
@@ -88,6 +89,7 @@ def _choose(
     if restart:
         draft.warnings.append(ladder.description(next(iter(failed), {}), draft.parameters))
     draft.mark_derived()
+    draft.enter_overruled_keys(has_begun=checkpoint is not None or restart > 0)
     draft.drop_unused_keys()
     draft.warn_of_snapshots()
     draft.allow_restart(checkpoint, ladder)
@@ -104,13 +106,22 @@ def kept_parameters(e: Experiment, method: Algorithm, checkpoint: Checkpoint | N
     return former_parameters(method) | kept
 
 
-def by_formulas(method: Method, facts: Facts, ranks: Ranks, dtype: str) -> tuple[Any, list[str]]:
-    """Return the method with the values of its formulas for "auto", and its warnings. It needs no losses. COLLECTIVE."""
+def by_formulas(
+    method: Method, facts: Facts, ranks: Ranks, dtype: str, has_begun: bool = False
+) -> tuple[Any, list[str]]:
+    """Return the method with the values of its formulas for "auto", and its warnings. It needs no losses. COLLECTIVE.
+
+    A value that cannot hold is refused, unless the training `has_begun` with it.
+    """
     defaults = open_choices(method)
     method = replace(method, **defaults)
     values = ranks.share(lambda: formula_values(method, measured_error.on_random_vector(method, facts, dtype), dtype))
     tuned = replace(method, **values)
     warnings = theory_warnings(method, tuned, facts)
+    for key, (value, reason) in tuned.overruled_keys(facts).items():
+        if not has_begun:
+            raise refusal_of_overruled(tuned, key, reason)
+        tuned = replace(tuned, **{key: value})
     if defaults:
         warnings.append(ignored_auto(defaults, "no trials can run on your own loop"))
     return tuned, warnings

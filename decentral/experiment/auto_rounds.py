@@ -8,8 +8,8 @@ from typing import Any
 
 from decentral import problems
 from decentral.algorithms.abilities import is_isolated
-from decentral.algorithms.floors import floor_reason
 from decentral.errors import AutoRoundsError, ConfigError
+from decentral.experiment.error_floor import floor_of_method
 from decentral.experiment.schema import Experiment
 from decentral.registry import named
 
@@ -36,15 +36,9 @@ def why_not(e: Experiment) -> str:
         return "it needs a constant step size"
     if is_isolated(method):
         return "agents that do not communicate have no common optimum"
-    if floor := floor_of(e):
+    if floor := floor_of_method(e):
         return f'{method.label} with estimator "{estimator.name}" does not converge to the optimum ({floor})'
     return ""
-
-
-def floor_of(e: Experiment) -> str | None:
-    """Return the reason for an error floor, as far as the configuration tells, or None."""
-    method, estimator = e.method()
-    return floor_reason(method, estimator, e.graph.agents or 1 << 32, is_random=False)
 
 
 def refusal(reason: str) -> ConfigError:

@@ -21,6 +21,7 @@ from decentral.data.dataset import FREE
 from decentral.estimators.base import has_replacement
 from decentral.experiment import auto_rounds
 from decentral.experiment.digest import BENCHMARK, BY_FORMAT
+from decentral.experiment.error_floor import floor_of_method
 from decentral.experiment.published import paper_values
 from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import record_every
@@ -212,7 +213,7 @@ def _seeks_coefficients(e: Experiment) -> bool:
         return False
     if e.published and not _gets_other_coordinates(e):
         return False
-    return not is_isolated(e.method()[0]) and not auto_rounds.floor_of(e)
+    return not is_isolated(e.method()[0]) and not floor_of_method(e)
 
 
 def _gets_other_coordinates(e: Experiment) -> bool:

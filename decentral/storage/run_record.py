@@ -22,6 +22,8 @@ class Cause(StrEnum):
     SLOW = "slow"
     """The error is stable, but falls too slowly to reach the target."""
     ROUNDING = "rounding"
+    FLOOR = "floor"
+    """The run is stable, but its error floor lies above the target."""
     SOLVED = "solved"
     """The optimum is found, but does not meet the target."""
     ROUND_LIMIT = "round_limit"

@@ -62,6 +62,10 @@ def test_form_e_finds_the_ridge_solution(compressor, tmp_path, low_thresholds):
         ({"compressor": "quantize:8", "relaxation": 1.0}, "plain", "set relaxation to at most 0.9"),
         ({"compressor": "rand-k:9", "form": "A"}, "zero-sum", ""),
         ({"compressor": "rand-k:8", "form": "A"}, "plain", "ω below 1.33"),
+        ({"compressor": "absolute"}, "plain", 'has edge_update = "plain". The compression error moves the mean model'),
+        ({"edge_update": "zero-sum", "form": "D"}, "zero-sum", ""),
+        ({"compressor": "quantize:8", "edge_update": "zero-sum", "relaxation": 0.9}, "zero-sum", ""),
+        ({"compressor": "quantize:8", "factors": {"relaxation": 1.9}}, "plain", ""),
         ({"compressor": "top-k:3", "step_size": 0.01}, "slow-dual", ""),
         ({"compressor": "top-k:3", "dual_step": 0.01}, "plain", "top-k is biased"),
         ({"compressor": "top-k:3", "relaxation": 0.5}, "plain", "top-k is biased"),
@@ -75,6 +79,34 @@ def test_the_update_and_its_warning(keys, update, warning, tmp_path):
     assert setup.parameters["edge_update"] == update
     assert bool(setup.warnings) == bool(warning)
     assert warning in " ".join(setup.warnings)
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        ({"compressor": "absolute", "form": "A"}, "absolute does not count as one"),
+        ({"compressor": "top-k:3"}, "needs an unbiased compressor"),
+        ({"compressor": "quantize:8", "relaxation": 0.95}, "up to relaxation = 0.9, and this run has 0.95"),
+        ({"compressor": "quantize:8", "form": "D"}, "this run has form D"),
+    ],
+    ids=str,
+)
+def test_a_zero_sum_update_that_cannot_hold_is_refused(keys, reason, tmp_path):
+    with pytest.raises(ConfigError, match=f"{reason}.*leave edge_update out"):
+        decentral.setup(job(tmp_path, rounds=10, edge_update="zero-sum", **keys), formulas=True)
+    assert decentral.setup(job(tmp_path, rounds=10, **keys), formulas=True).parameters["edge_update"] != "zero-sum"
+
+
+def test_a_run_that_began_with_such_an_update_opens_and_resumes_with_the_plain_one(tmp_path, monkeypatch):
+    keys = {"compressor": "top-k:10", "step_size": 0.01, "dual_step": 0.01, "reference_step": 1.0, "relaxation": 0.5}
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("decentral.algorithms.lt_admm_cc_values.overruled", lambda *_: {})
+        decentral.run(job(tmp_path, rounds=10, edge_update="zero-sum", **keys))
+    assert decentral.run(job(tmp_path, rounds=10, edge_update="zero-sum", **keys)).again
+    resumed = decentral.run(job(tmp_path, rounds=20, edge_update="zero-sum", **keys), resume=True)
+    plain = decentral.run(job(tmp_path / "plain", rounds=20, edge_update="plain", **keys))
+    assert resumed.record["parameters"]["edge_update"] == "plain"
+    assert resumed.x.tolist() == plain.x.tolist()
 
 
 def test_only_form_e_has_the_slow_dual_update(tmp_path):

@@ -12,6 +12,7 @@ from decentral.autotune import draft
 from decentral.autotune.candidate import Candidate
 from decentral.errors import RunWarning
 from decentral.experiment import parse
+from decentral.experiment.error_floor import floor_reason
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.driver import run_for_fit
 from decentral.runner.judging import health
@@ -92,6 +93,7 @@ def test_each_cause_is_named_and_its_remedy_reaches_the_target(keys, cause, stat
 
 FLAT = {"data": (X * [1, 1, 1, 1e-3], X.sum(axis=1), OWNERS), "problem": "least-squares", "l2": 0.0, "step_size": 0.5}
 NOISY = {"algorithm": "lead", "mixing_step": 1.0, "reference_step": 0.5, "l2": 0.1, "target": {WORST: 1e-24}}
+GRIDS = [{"name": "absolute", "step": 1e-1}, {"name": "absolute", "step": 2e-5, "bits": 16}]
 
 
 @pytest.mark.parametrize(
@@ -99,8 +101,8 @@ NOISY = {"algorithm": "lead", "mixing_step": 1.0, "reference_step": 0.5, "l2": 0
     [
         ({"target": {"error_rate": 0.01}}, Cause.SOLVED),
         ({"dtype": "float32", "l2": 0.1, "target": {WORST: 1e-22}}, Cause.ROUNDING),
-        (NOISY | {"compressor": {"name": "absolute", "step": 1e-1}}, Cause.OSCILLATION),
-        (NOISY | {"compressor": {"name": "absolute", "step": 2e-5, "bits": 16}}, Cause.STALL),
+        (NOISY | {"compressor": GRIDS[0]}, Cause.OSCILLATION),
+        (NOISY | {"compressor": GRIDS[1]}, Cause.STALL),
         ({"step_size": 1e-5}, Cause.SLOW),
         (FLAT, Cause.SLOW),
         ({"step_size": 30.0}, Cause.OSCILLATION),
@@ -110,8 +112,37 @@ NOISY = {"algorithm": "lead", "mixing_step": 1.0, "reference_step": 0.5, "l2": 0
 )
 def test_a_number_of_rounds_gets_the_cause_of_auto(monkeypatch, keys, cause):
     monkeypatch.setattr(health, "SLOW_ROUNDS", 512)
+    monkeypatch.setattr("decentral.algorithms.lead.LEAD.scales_messages", True)  # Nothing predicts its floor now.
     for rounds in ("auto", 1500):
         assert run(job(**keys, rounds=rounds)).record.get("cause") == cause, rounds
+
+
+@pytest.mark.parametrize("grid", GRIDS, ids=["coarse", "fine"])
+@pytest.mark.parametrize("rounds", [1500, "auto"])
+def test_a_run_on_its_floor_neither_restarts_nor_fails(monkeypatch, grid, rounds):
+    ladder(monkeypatch, 1.0, 0.5)
+    experiment = job(**NOISY, compressor=grid, rounds=rounds, step_size="auto")
+    outcome = run(experiment)
+    assert (outcome.status, len(outcome.record["attempts"])) == ("finished", 1)
+    assert outcome.record["exact"] is False and outcome.record["floor_reason"]
+    if rounds == "auto":
+        assert outcome.record["cause"] == Cause.FLOOR and outcome.record["floor_reason"] in outcome.advice
+        assert with_remedy(experiment, outcome).status == "target"
+    else:
+        assert (outcome.rounds, outcome.record.get("cause"), outcome.advice) == (rounds, None, "")
+
+
+@pytest.mark.parametrize("rounds", [600, "auto"])
+def test_a_run_with_a_floor_restarts_if_it_diverges(monkeypatch, rounds):
+    ladder(monkeypatch, 30.0, 0.3)
+    outcome = run(job(**NOISY, compressor=GRIDS[0], problem="least-squares", rounds=rounds, step_size="auto"))
+    assert [entry["parameters"]["step_size"] for entry in outcome.record["attempts"]] == [30.0, 0.3]
+
+
+@pytest.mark.parametrize(("method", "is_exact"), [("dyna-cold", True), ("dpdc3", True), ("cold", False)])
+def test_a_grid_leaves_no_floor_if_the_method_scales_its_messages(method, is_exact):
+    experiment = job(algorithm=method, compressor="absolute", rounds=1, step_size=0.1)
+    assert (floor_reason(decentral.setup(experiment, formulas=True)) is None) == is_exact
 
 
 def test_a_plateau_that_the_error_has_left_is_no_cause(monkeypatch):

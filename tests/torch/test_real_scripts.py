@@ -237,6 +237,17 @@ def test_a_state_resumes_with_its_edge_update(update):
         assert peers._training.engine.method.edge_update == "plain"
 
 
+def test_a_zero_sum_update_that_cannot_hold_is_refused_unless_a_state_has_begun_with_it():
+    keys = {"algorithm": "lt-admm-cc", "form": "A", "compressor": "top-k:2"}
+    with pytest.raises(ConfigError, match="needs an unbiased compressor"):
+        joined(seeded(), **keys, edge_update="zero-sum")
+    with joined(seeded(), **keys)[1] as peers:
+        state = peers.state_dict()
+        state["engine"]["edge_update"] = "zero-sum"  # Release 0.20.0 accepted it.
+        peers.load_state_dict(state)
+        assert peers._training.engine.method.edge_update == "plain"
+
+
 def test_the_timeout_covers_the_ranks_of_one_host_and_their_process_group(monkeypatch):
     """NCCL's `wait` returns at once, so only the group's own timeout ends a transfer that is stuck."""
     monkeypatch.setattr(watch, "limit", 60.0)

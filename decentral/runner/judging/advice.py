@@ -88,7 +88,7 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
             return _setting(f"{what}. Change the model or the data, or use", _met_levels(e, outcome.row, 1.001))
         case Cause.ROUNDING if record.dtype != "float64":
             return _setting(f"{what}. Loosen the target, or use", {"dtype": "float64"})
-        case Cause.ROUNDING:
+        case Cause.ROUNDING | Cause.FLOOR:
             return _setting(f"{what}. Loosen the target:", _met_levels(e, outcome.row, 10))
         case Cause.LOOSE_TARGET:
             return _stricter_target(e, outcome)
@@ -101,8 +101,8 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
 
 
 def _against_inaccuracy(record: RunRecord) -> str:
-    if record.exact is False:
-        return "choose an exact method and estimator"
+    if record.floor_reason:
+        return f"avoid the error floor ({record.floor_reason})"
     if record.attempts[-1].reason == Reason.FINISHED:
         return "allow more rounds"
     if record.dtype != "float64":
@@ -291,7 +291,7 @@ class Trials(Silent):
 
 def _cure(e: Experiment, outcome: Outcome, changes: list[Change], level: float) -> Cure | None:
     """Return the cure if a trial reached the target, or has not failed and ends below `level`."""
-    if outcome.run_record.cause in (*SEARCHED, Cause.ROUNDING, Cause.SOLVED):
+    if outcome.run_record.cause in (*SEARCHED, Cause.ROUNDING, Cause.FLOOR, Cause.SOLVED):
         return None
     if outcome.status == "target":
         return Cure(changes, f"reached the target in {outcome.rounds:,} rounds", math.inf)

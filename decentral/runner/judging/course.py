@@ -6,6 +6,7 @@ from collections.abc import Iterable
 import numpy as np
 
 from decentral.algorithms.base import local_steps_of
+from decentral.experiment.error_floor import floor_reason
 from decentral.loop import Setup
 from decentral.metrics.names import VANISHING, WORST
 from decentral.metrics.rows import Metrics
@@ -33,6 +34,7 @@ class Course:
     """Follows the rows of one attempt.
 
     Attributes:
+        floor: Why the run has an error floor, or None.
         scale: The largest entry of a model after the first round, and at least 1.
         counts_disagreement: Whether the `error` is ‖∇F(x̄)‖² + L² · consensus. Otherwise it is the metric `watched`.
         error: That of the latest row.
@@ -45,6 +47,7 @@ class Course:
         self.settings = settings
         self.setup = setup
         self.metrics = metrics
+        self.floor = floor_reason(setup)
         self.counts_disagreement = settings.has_auto_rounds
         self.watched = _watched(settings)
         self.other_targets = [name for name in settings.target if name not in VANISHING]

@@ -119,6 +119,7 @@ def cause_of_ending(result: Result) -> Finding:
         Cause.STALL: "stalled",
         Cause.SLOW: "converged too slowly",
         Cause.ROUNDING: f"came as near to the optimum as {result.record.dtype} allows",
+        Cause.FLOOR: f"reached its error floor ({result.record.floor_reason})",
         Cause.SOLVED: "solved its problem, but the optimum does not meet the target",
         Cause.INACCURATE: "met its target, but its coefficients are not yet accurate",
         Cause.NO_OPTIMUM: "met its target, but its loss has no minimum, as on separable classes",
@@ -222,6 +223,8 @@ def out_of_rounds(result: Result) -> Finding | None:
     """The run has ended before its target, and rounds = "auto" applies to it."""
     settings = result.settings
     if result.ending.reason is not Reason.FINISHED or settings.epochs or not result.record.problem.L:
+        return None
+    if result.record.floor_reason:  # More rounds may not help.
         return None
     if result.record.search_failed or not settings.suits_auto_rounds or not settings.target.keys() <= set(VANISHING):
         return None

@@ -14,7 +14,7 @@ import numpy as np
 
 from decentral.metrics.names import WORST
 from decentral.metrics.rows import largest
-from decentral.metrics.trend import DEEP, REGROWN, Trend, has_fallen
+from decentral.metrics.trend import DEEP, FALLEN, REGROWN, Trend, has_fallen
 from decentral.runner.judging.course import SLOW_ROUNDS, STALL_WARM_UP, Course
 from decentral.runner.outcome import Ending, Reason
 from decentral.storage.records import Row
@@ -156,6 +156,24 @@ class Rounding:
 
 
 @dataclass
+class Floor:
+    """The run has an error floor, and its error neither falls nor grows. A restart would only be slower."""
+
+    course: Course
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        if not course.floor or not _is_due(course) or not course.has_settled:
+            return None
+        # The trend takes noise for growth if the error has once been far below its floor.
+        earlier = course.errors.ago(2).most
+        grows = course.errors.ago(1).least > earlier / FALLEN or course.error > REGROWN * earlier
+        if grows or course.trend in (Trend.FALLS, Trend.CREEPS):
+            return None
+        return _stall(Reason.OUT_OF_REACH, Cause.FLOOR, row, "the error rests on its floor")
+
+
+@dataclass
 class Creep:
     """The error is stable, but so slow that the target is out of reach. `forecast` returns the rounds that are left."""
 
@@ -188,7 +206,7 @@ class Instability:
 
 def out_of_reach_rules(course: Course, forecast: Callable[[Row], float], norm: Callable[[int], float]) -> list[Rule]:
     """Return the rules that end a run with rounds = "auto". `hindsight` applies them to a number of rounds."""
-    return [Solved(course), Rounding(course, norm), Creep(course, forecast), Instability(course)]
+    return [Solved(course), Rounding(course, norm), Floor(course), Creep(course, forecast), Instability(course)]
 
 
 def first_ending(rules: list[Rule], index: int, row: Row) -> Ending | None:

@@ -14,7 +14,6 @@ import math
 
 from decentral import logs
 from decentral.errors import Notice, Topic
-from decentral.estimators import LOCAL
 from decentral.loop import Setup
 from decentral.problems.sides import on_host
 from decentral.runner.judging import coefficient_error, final_checks, findings, health, hindsight, task_faults
@@ -67,8 +66,7 @@ class Judge:
         if self.settings.has_auto_rounds:
             return health.out_of_reach_rules(course, self.forecast, self._norm_of_mean)
         is_searched = setup.expected is not None or setup.may_restart
-        has_floor = setup.method.floor or setup.oracle.estimator.name in ("sgd", *LOCAL)
-        if is_searched and setup.problem.convex and setup.schedule is None and not has_floor:
+        if is_searched and setup.problem.convex and setup.schedule is None and not course.floor:
             return [health.Regrowth(course), health.Cycle(course)]
         return []
 

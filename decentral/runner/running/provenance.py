@@ -12,11 +12,11 @@ from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.algorithms.family import lineage
-from decentral.algorithms.floors import floor_reason
 from decentral.errors import Advisory
 from decentral.estimators.site_batches import each_agent, has_site_batches
 from decentral.experiment import marks
 from decentral.experiment.digest import BENCHMARK
+from decentral.experiment.error_floor import floor_reason
 from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
 from decentral.graph import summary
 from decentral.kinds import kind_of
@@ -55,11 +55,7 @@ def provenance(settings: Settings, setup: Setup, ranks: Ranks, hosts: list[str])
     graph, data = setup.graph, setup.data
     assert facts is not None and setup.placement is not None  # `decentral.setup` made it
     each = int(setup.problem.sizes.max())  # without data: 1, or 0 where there are no losses
-    floor = None
-    if each:
-        has_sampled_snapshots = bool(getattr(estimator, "snapshot_samples", None))
-        is_random = bool(setup.oracle.mode) and not e.kind.is_task
-        floor = floor_reason(method, estimator, graph.n_agents, has_sampled_snapshots or is_random)
+    floor = floor_reason(setup)
     exact: bool | None = floor is None
     if exact and e.kind.is_task:  # Nothing has measured whether its loss is random.
         exact = None

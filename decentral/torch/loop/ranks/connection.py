@@ -36,10 +36,10 @@ class Connection:
     facts: Facts
 
 
-def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
+def connect(experiment: Experiment, ranks: Ranks, d: int, has_begun: bool = False) -> Connection:
     """Build the graph, the neighborhood and the method for a model with `d` entries. All ranks must call it.
 
-    Any warnings about the method are logged.
+    Any warnings about the method are logged. `has_begun` says that a saved state has fixed some of its keys.
 
     Raises:
         DecentralError: If the method, the graph and the compressor do not fit together. All ranks raise the same error.
@@ -60,7 +60,7 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
         facts = Facts(
             L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **of_graph
         )
-        method, warnings = by_formulas(method, facts, ranks, experiment.dtype)
+        method, warnings = by_formulas(method, facts, ranks, experiment.dtype, has_begun)
         warnings += warn_unused_weights(method, hood.mixing.name)
         warnings += method.check_mixing(hood.mixing)
     for warning in warnings:

@@ -150,7 +150,7 @@ class Team:
         experiment = replace(self._for_members(), dtype=dtype, device=device, algorithm=algorithm)
         first = not self._rank_of_agent
         with logs.listening(logs.to_stderr, mute=not first or self._job.world.rank > 0):
-            connection = connect(experiment, self.ranks, d)
+            connection = connect(experiment, self.ranks, d, has_begun=bool(saved_keys))
         self.hood = connection.hood
         self.lag = exchanges_in_flight(connection.method)
         self.channel_graph = self.hood.graph
