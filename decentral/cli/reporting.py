@@ -19,10 +19,11 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--to", metavar="METRIC=LEVEL", help="target, e.g. grad_norm_sq_worst=1e-10 (default: that of the runs)")
     text = (
         "draw this figure instead of the usual ones: a metric against a cost, e.g. test_error:ideal_bits, "
-        "or a cost against spectral_gap or agents, e.g. rounds:spectral_gap; repeat it for several"
+        "a cost against spectral_gap or agents, e.g. rounds:spectral_gap, or either against a varied key, "
+        "e.g. gap:network.loss; repeat it for several"
     )
     add("--figure", action="append", metavar="Y:X", help=text)
-    add("--xscale", choices=["linear", "log"], help="scale of the curves' cost (default: what suits the curves)")
+    add("--xscale", choices=["linear", "log"], help="scale of the curves' cost or key (default: what suits the curves)")
     add("--yscale", choices=["linear", "log"], help="scale of the curves' metric (default: what suits the curves)")
     add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
     text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions and a paragraph on the set-up"

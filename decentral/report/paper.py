@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from decentral.errors import ConfigError, need
 from decentral.report.drawing import cost_plots, grid_maps, heat_maps, plots
-from decentral.report.drawing.choice import Plot, Scales, Scaling, caption_notes, shown_rows
+from decentral.report.drawing.choice import Chosen, Scales, caption_notes, shown_rows
 from decentral.report.drawing.figures import MARK, Picture, blank, styled, words_above
 from decentral.report.drawing.legends import legend
 from decentral.report.drawing.own_axes import OF_COSTS, cost_panels
@@ -37,9 +37,7 @@ SMALLEST_FONT = 7.0
 NARROWEST_CELL = 0.4  # inches, in a heat map
 
 
-def pictures(
-    comparison: Comparison, width: str | float, chosen: Sequence[Plot | Scaling], scales: Scales
-) -> list[Picture]:
+def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Chosen], scales: Scales) -> list[Picture]:
     """Draw the `chosen` figures, or else all, at a width such as "column". The caption of each has all of its notes."""
     inches, rows = points_of(width) / POINTS_PER_INCH, shown_rows(comparison)
     drawn = plots.progress_pictures(comparison, chosen, scales, forecasts=False, width=inches)

@@ -8,7 +8,7 @@ from pathlib import Path
 from decentral.errors import ConfigError, counted, need, unknown
 from decentral.report import html, paper
 from decentral.report.drawing import figures, grid_maps, plots
-from decentral.report.drawing.choice import Plot, Scales, compared_for_figures, parse_figure
+from decentral.report.drawing.choice import Scales, Scaling, compared_for_figures, parse_figure
 from decentral.report.folder import PAGE, safe_name, write_report
 from decentral.report.reading.runs import BITS, COSTS, Run, Source, networks_of
 from decentral.report.tables.comparison import priced
@@ -65,7 +65,8 @@ def report(
         metrics: The metrics of the table at that budget. By default they are those of `figure`.
         figure: The figures to draw in place of the usual ones, each as METRIC:COST, such as "test_error:ideal_bits".
             COST:spectral_gap and COST:agents draw a cost to reach the target, with each method's fitted slope.
-        xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
+            METRIC:KEY and COST:KEY have a varied number on the x-axis, as in "gap:network.loss".
+        xscale: The scale of the curves' cost or key, "linear" or "log". By default it suits the curves.
         yscale: The scale of their metric.
         name: With `width`, the prefix of the LaTeX labels and of the PDF files, which tells several reports in one
             paper apart. By default only the labels have one, made of the names of the folder and the study.
@@ -100,7 +101,7 @@ def report(
     chosen, scales = [parse_figure(text, networks_of(runs)) for text in figure], Scales(xscale, yscale)
     folder = Path(out_dir) if out_dir is not None else default_folder(runs)
     traffic = traffic or next((plot.cost for plot in chosen if plot.cost in BITS), None)
-    drawn = [plot.metric for plot in chosen if isinstance(plot, Plot)]
+    drawn = [plot.metric for plot in chosen if not isinstance(plot, Scaling) and plot.metric]
     comparison = compared_for_figures(runs, to, at, drawn, metrics, traffic)
     plots.require_rounds(runs)
     if progress:

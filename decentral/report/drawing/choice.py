@@ -18,6 +18,7 @@ from decentral.report.tables.slopes import PROPERTIES
 from decentral.report.tables.verdict import ranked_costs
 
 SCALES = ("linear", "log")
+FULL_KEY = "A varied key needs its full name, such as network.loss"
 
 
 @dataclass(frozen=True)
@@ -52,13 +53,30 @@ class Scaling:
     against: str
 
 
-def parse_figure(text: str, networks: Networks = ("",)) -> Plot | Scaling:
-    """Read a text such as "test_error:bits" or "rounds:spectral_gap"."""
+@dataclass(frozen=True)
+class AgainstKey:
+    """A final metric, or else a cost to reach the target, against a dotted key that the runs vary."""
+
+    key: str
+    metric: str = ""
+    cost: str = ""
+
+
+type Chosen = Plot | Scaling | AgainstKey
+
+
+def parse_figure(text: str, networks: Networks = ("",)) -> Chosen:
+    """Read a text such as "test_error:bits", "rounds:spectral_gap" or "gap:network.loss"."""
     y, _, x = (part.strip() for part in text.rpartition(":"))
     if not y:
         raise ConfigError(
-            f'figure "{text}" is not METRIC:COST or COST:PROPERTY; e.g. test_error:bits or rounds:spectral_gap'
+            f'figure "{text}" is not METRIC:COST, COST:PROPERTY or METRIC:KEY; '
+            "e.g. test_error:bits, rounds:spectral_gap or gap:network.loss"
         )
+    if "." in x and cost_named(y, networks) in COSTS:
+        return AgainstKey(x, cost=cost_named(y, networks))
+    if "." in x:
+        return AgainstKey(x, metric=y)
     if x in PROPERTIES:
         if cost_named(y, networks) not in COSTS:
             raise ConfigError(unknown("cost", y, [*COSTS, "measured"]))
@@ -66,8 +84,8 @@ def parse_figure(text: str, networks: Networks = ("",)) -> Plot | Scaling:
     if cost_named(x, networks) in COST_WORDS:
         return Plot(y, cost_named(x, networks))
     if cost_named(y, networks) in COSTS:
-        raise ConfigError(unknown("property of the graph", x, PROPERTIES))
-    raise ConfigError(unknown("cost", x, [*COST_WORDS, "measured"]))
+        raise ConfigError(f"{unknown('property of the graph', x, PROPERTIES)}. {FULL_KEY}")
+    raise ConfigError(f"{unknown('cost', x, [*COST_WORDS, 'measured'])}. {FULL_KEY}")
 
 
 def compared_for_figures(

@@ -6,8 +6,16 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
-from decentral.report.drawing import cost_plots, plots, setting_plots, size_plots
-from decentral.report.drawing.choice import AUTOMATIC, Scales, caption_notes, compared_for_figures, shown_rows
+from decentral.report.drawing import cost_plots, key_plots, plots, setting_plots, size_plots
+from decentral.report.drawing.choice import (
+    AUTOMATIC,
+    AgainstKey,
+    Scales,
+    caption_notes,
+    compared_for_figures,
+    parse_figure,
+    shown_rows,
+)
 from decentral.report.drawing.figures import Panel, words_above
 from decentral.report.drawing.legends import Legend
 from decentral.report.reading.runs import (
@@ -56,7 +64,8 @@ def draw(
 
     Args:
         figure: The cost on the x-axis, such as "rounds", "epochs" or "ideal_bits", or the name of another figure of a report,
-            such as "agents". For "heatmap", see `heat_map`.
+            such as "agents". For "heatmap", see `heat_map`. METRIC:KEY and COST:KEY have a varied number on the x-axis,
+            as in "gap:network.loss".
         runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
             "graph" and "split" show the first run.
         ax: The axes. A figure with several panels, such as the curves on several graphs, needs one for each.
@@ -67,7 +76,7 @@ def draw(
         legend: Whether to add a legend to the last axes.
         metric: The recorded metric that the curves show.
         at: A budget in place of the target, such as "epochs=20". The curves end there.
-        xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
+        xscale: The scale of the curves' cost or key, "linear" or "log". By default it suits the curves.
         yscale: The scale of their metric.
 
     Returns:
@@ -84,6 +93,12 @@ def draw(
         >>> figure.savefig("rounds.pdf")
     """
     found, scales = priced(runs, network, t_g), Scales(xscale, yscale)
+    if ":" in figure and isinstance(plot := parse_figure(figure, networks_of(found)), AgainstKey):
+        drawn = [plot.metric] if plot.metric else []
+        comparison = compared_for_figures(found, to, at, drawn, traffic=traffic_named(None, [plot.cost]))
+        content = key_plots.KeyFigure.of(comparison, plot, scales)
+        _draw_panels(figure, content.panels(), ax, legend)
+        return [*content.notes(), *caption_notes(comparison), *plots.left_out(comparison)]
     figure, cost = cost_named(figure, networks_of(found)), cost_named(cost, networks_of(found))
     if figure not in FIGURES:
         raise ConfigError(unknown("figure", figure, FIGURES))
@@ -112,6 +127,11 @@ def draw(
             figure, metric = "rounds", "consensus"
         panels = _curves(figure, rows, metric, comparison.to, scales)
         notes += [f"{note.text}." for note in plots.notes_on_curves(plots.curves_of(rows), metric)]
+    _draw_panels(figure, panels, ax, legend)
+    return notes
+
+
+def _draw_panels(figure: str, panels: Sequence[Panel], ax: Axes | Sequence[Axes], legend: bool) -> None:
     axes = list(np.ravel(np.array(ax, dtype=object)))
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)
@@ -127,7 +147,6 @@ def draw(
     if legend and handles:
         beside: dict[str, Any] = {"loc": "upper left", "bbox_to_anchor": (1, 1)} if len(handles) > INSIDE else {}
         Legend.of(handles).draw(axes[-1], handles, fontsize="small", **beside)
-    return notes
 
 
 def _on_misses(rows: Sequence[Row]) -> list[str]:

@@ -17,13 +17,22 @@ from decentral.report.drawing import (
     cost_plots,
     grid_maps,
     heat_maps,
+    key_plots,
     panel_grid,
     setting_plots,
     size_plots,
     slope_plots,
     training_plots,
 )
-from decentral.report.drawing.choice import AUTOMATIC, Plot, Scales, Scaling, compared_for_figures, shown_rows
+from decentral.report.drawing.choice import (
+    AUTOMATIC,
+    AgainstKey,
+    Chosen,
+    Plot,
+    Scales,
+    compared_for_figures,
+    shown_rows,
+)
 from decentral.report.drawing.figures import (
     COLUMN,
     METRICS,
@@ -72,7 +81,7 @@ def pictures(
     runs: Sequence[Run] | Comparison,
     to: Mapping[str, float] | None = None,
     forecasts: bool = True,
-    chosen: Sequence[Plot | Scaling] = (),
+    chosen: Sequence[Chosen] = (),
     scales: Scales = AUTOMATIC,
 ) -> list[Picture]:
     """Draw the `chosen` figures, or else all: heat map, progress, cost to reach the target, graphs and partitions.
@@ -137,11 +146,7 @@ def _usual_plots(curves: Sequence[Group], metric: str, costs: Sequence[str]) -> 
 
 
 def progress_pictures(
-    comparison: Comparison,
-    chosen: Sequence[Plot | Scaling],
-    scales: Scales,
-    forecasts: bool,
-    width: float | None = None,
+    comparison: Comparison, chosen: Sequence[Chosen], scales: Scales, forecasts: bool, width: float | None = None
 ) -> list[Picture]:
     """Draw the `chosen` figures, or else the usual ones of a metric against a cost, and that of the slopes.
 
@@ -167,6 +172,8 @@ def progress_pictures(
     if not chosen:
         drawings += training_plots.pictures(curves, width)
         drawings += _by_graph(comparison, scales, width)
+    against_keys = dict.fromkeys(plot for plot in chosen if isinstance(plot, AgainstKey))
+    drawings += [key_plots.picture(comparison, plot, scales, width) for plot in against_keys]
     return drawings + slope_plots.pictures(comparison, chosen, width)
 
 

@@ -8,7 +8,7 @@ import numpy as np
 
 from decentral.errors import ConfigError, counted
 from decentral.report.drawing import cost_plots, panel_grid, size_plots
-from decentral.report.drawing.choice import Plot, Scaling, shown_rows
+from decentral.report.drawing.choice import Chosen, Scaling, shown_rows
 from decentral.report.drawing.figures import (
     COLUMN,
     MARKERS,
@@ -38,7 +38,7 @@ LEGEND_LINE = 0.155  # inches
 NARROW = 2.2  # inches; a narrower panel has fewer labels on its x-axis
 
 
-def pictures(comparison: Comparison, chosen: Sequence[Plot | Scaling], width: float | None) -> list[Picture]:
+def pictures(comparison: Comparison, chosen: Sequence[Chosen], width: float | None) -> list[Picture]:
     """Draw the scalings among the `chosen` figures. By default, draw the rounds against the first property that varies."""
     scalings = list(dict.fromkeys(plot for plot in chosen if isinstance(plot, Scaling)))
     rows = shown_rows(comparison)
