@@ -23,7 +23,6 @@ pytest_plugins += ["tests.support.hosts", "tests.support.shortcuts", "tests.supp
 collect_ignore = ["gpu"]  # only the stage `gpu` has CuPy, and it names this folder
 pytest.register_assert_rewrite("tests.support", "tests.gpu.jobs")
 offline.install()
-os.environ["DECENTRAL_ADVICE_SECONDS"] = "0"  # many tests diverge on purpose; those of the advice allow its trials
 os.environ.update(SLEEPING_RANKS)
 gc.disable()  # until all tests are collected: looking for garbage among them takes half of the time
 
@@ -49,6 +48,14 @@ def without_earlier_signal():
     yield
     if finalization := sys.modules.get("decentral.transport.finalization"):
         finalization.exits.stopped_by, finalization.patience = 0, None
+
+
+@pytest.fixture(autouse=True, scope="session")
+def without_trials_for_advice():
+    """Many tests diverge on purpose. Those of the advice allow its trials, and so do other processes."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("decentral.runner.judging.advice.COSTLY_SECONDS", 0.0)
+        yield
 
 
 @pytest.fixture

@@ -4,7 +4,8 @@ The mean model would not do: it can be good while the agents oscillate around it
 """
 
 import math
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from enum import IntEnum, auto
 from functools import cached_property
 from typing import Any
@@ -15,7 +16,7 @@ from decentral import logs
 from decentral.algorithms.abilities import should_agree
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
-from decentral.autotune import progress
+from decentral.autotune import prices, progress
 from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
 from decentral.autotune.method import Method
 from decentral.autotune.surrogate import gradients_at
@@ -80,6 +81,7 @@ class Scorer:
     def __init__(self, setup: Setup, facts: Facts, sample: Problem, trains_on_all: bool, has_target: bool = False):
         self.setup = setup
         self.lag = BEHIND if has_target else FAR_BEHIND
+        self.facts = facts
         self.L = facts.L
         self.sample = sample
         self.training = sample
@@ -117,15 +119,24 @@ class Scorer:
         self._scores[label] = score
         return score
 
+    def _rounds(self, trial: Setup, count: int) -> Iterator[tuple[int, Any]]:
+        """Yield the rounds of a trial, and count them."""
+        facts = self.facts
+        if self.training is self.sample:
+            facts = replace(facts, samples=float(self.sample.sizes.mean()))
+        price = prices.of_run(self.setup.amended(method=trial.method), facts).round
+        for k, state in rounds(trial, count):
+            self.rounds_spent += 1
+            progress.count_round(price)
+            yield k, state
+
     def _by_loss(self, trial: Setup, count: int, agents: int, rival: Score | None) -> Score:
         """Average the loss over three late rounds, because it oscillates. Each of them scores other agents."""
         scored = spread_agents(trial.graph.n_agents, agents)
         late_rounds = [count * tenths // 10 for tenths in (10, 9, 8)]
         losses = []
         early = math.inf
-        for k, state in rounds(trial, count):
-            self.rounds_spent += 1
-            progress.count_round()
+        for k, state in self._rounds(trial, count):
             if trial.hood.max(np.array([float(has_failed(trial))]))[0]:
                 return FAILED
             if rival is not None and scored and k == count // 3:
@@ -151,9 +162,7 @@ class Scorer:
         """Average the error over the last fifth of the rounds, unless it vanishes before."""
         first = error(trial, trial.start, self.L) or 1.0
         errors = []
-        for k, state in rounds(trial, count):
-            self.rounds_spent += 1
-            progress.count_round()
+        for k, state in self._rounds(trial, count):
             if (count - k) % 5:
                 continue
             errors.append(error(trial, trial.hood.take(state.x), self.L) / first)

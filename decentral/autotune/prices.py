@@ -18,6 +18,7 @@ from decentral.autotune.surrogate import Quadratics
 from decentral.estimators import Full
 from decentral.estimators.compiled_steps import has_kernel
 from decentral.experiment.samples import steps_per_round
+from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.problems.quadratic import Quadratic
 
@@ -31,6 +32,10 @@ SHORTEST_ROW = 30
 """A shorter sample costs as much as this one, because its loss takes the time."""
 SPARSE_ROW = 100
 """The entries that a sparse sample counts. Their true mean would depend on the agents of the rank."""
+MODULE_CALL = 500e-6
+"""PyTorch's overhead for one gradient of one agent."""
+SET_UP, SET_UP_PASSES = 0.02, 100
+"""The price of an attempt's folder and record, and the passes over the data that its set-up takes."""
 
 
 class Prices(NamedTuple):
@@ -52,6 +57,20 @@ class Budget:
 
 def on_problem(setup: Setup, facts: Facts) -> Prices:
     """Return the prices on the run's own problem, with its estimator."""
+    return _with_steps(setup, facts, steps_of(method_of(setup), facts))
+
+
+def of_run(setup: Setup, facts: Facts) -> Prices:
+    """Return the prices of a method without "auto", on any problem. Those of a PyTorch module are rough."""
+    steps = steps_per_round(setup.method, Full())
+    price = _with_steps(setup, facts, steps)
+    if not kind_of(setup.problem).has_module:
+        return price
+    calls = facts.agents * MODULE_CALL
+    return Prices(price.round + steps * calls, price.gradient + calls)
+
+
+def _with_steps(setup: Setup, facts: Facts, steps: float) -> Prices:
     method, estimator = method_of(setup), setup.oracle.estimator
     entries = facts.d
     if surrogate.has_sparse_samples(setup.problem):
@@ -59,7 +78,6 @@ def on_problem(setup: Setup, facts: Facts) -> Prices:
         entries = min(facts.d, SPARSE_ROW * max(1, outputs)) * round(DRAWN_ENTRY / DATA_ENTRY)
     samples = facts.d if isinstance(setup.problem, Quadratic) else max(1.0, facts.samples)
     gradient = CALL + facts.agents * (samples * max(entries, SHORTEST_ROW) * DATA_ENTRY + facts.d * MODEL_ENTRY)
-    steps = steps_of(method, facts)
     work = steps * gradient
     if facts.stochastic:
         drawn = facts.agents * estimator.cost(facts.samples, math.ceil(steps))

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from decentral import logs
+from decentral.autotune.work import current_work
 
 log = logs.Logger(__name__, stderr=True)
 QUIET_SECONDS = 10.0
@@ -54,6 +55,8 @@ def add_keys(keys: Iterable[str]) -> None:
         progress.add_keys(keys)
 
 
-def count_round() -> None:
+def count_round(price: float) -> None:
+    """Note a round of a trial, which costs so many counted seconds."""
+    current_work().count(price)
     if (progress := _current.get()) is not None:
         progress.count_round()

@@ -20,6 +20,7 @@ from decentral.autotune.meter import Meter, Reading
 from decentral.autotune.method import Method
 from decentral.autotune.prices import Budget, Prices
 from decentral.autotune.space import Space
+from decentral.autotune.work import current_work
 from decentral.compressors import Compressor
 from decentral.estimators import Estimator, Oracle
 from decentral.loop import Setup, rounds
@@ -114,8 +115,9 @@ class Trials:
         start = np.tile(self.meter.first_model, (self.hood.n, 1))
         try:
             for k, state in rounds(Setup(method, self.hood, oracle, start)):
-                progress.count_round()
+                progress.count_round(self.prices.round)
                 if k == due:
+                    current_work().count(self.prices.gradient)
                     due += max(least_step, k // READINGS)
                     yield self.meter.read(k, state.x)
         except FAILURES:  # such as NaN in a message

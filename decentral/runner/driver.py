@@ -20,6 +20,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import host, kernels, logs
+from decentral.autotune.work import counted_in, current_work
 from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, Notice, Topic, several
 from decentral.experiment import Experiment
@@ -85,7 +86,7 @@ def run(
             Only they call this function. The run's messages use a duplicate, so they never meet the script's own.
             By default, all ranks that the launcher started.
         try_remedies: Whether a run that diverges, stalls or does not learn tests its `Outcome.advice` by further runs.
-            It does so only in one process on the CPU, and for at most DECENTRAL_ADVICE_SECONDS (default: 20).
+            It does so only in one process on the CPU, and with at most the run's own work or that of a second.
         accept_changes: Whether to continue a stopped or finished run although its schedule, code or data have changed.
 
     Returns:
@@ -132,18 +133,19 @@ def run_as_requested(
     """Do what `run` does, but leave a signal to the caller, who finds it in the outcome."""
     with _driver(experiment, request, watch, ranks) as driver:
         e, ranks = driver.experiment, driver.ranks
-        seconds = advice.allowed_seconds() if try_remedies else 0.0
         folder = driver.folder = RunFolder(driver.named, ranks, request.quick_seconds)
         status = "failed"
         try:
-            outcome = driver.run()
+            with counted_in(current_work()) as work:
+                outcome = driver.run()
             assert isinstance(outcome, Outcome)
             status = outcome.status
             outcome.signal = driver.interrupts.signal  # One in the last round counts too.
-            if outcome.signal:
-                seconds = 0.0
+            seconds = 0.0
+            if try_remedies and not outcome.signal and ranks.size == 1 and e.device == "cpu":
+                seconds = advice.allowed_seconds(work.seconds)
             if ranks.rank == 0:
-                _advise(driver.experiment, outcome, folder, seconds, is_alone=ranks.size == 1)
+                _advise(driver.experiment, outcome, folder, seconds)
         finally:
             folder.release()
             driver.user_log.close(status, e.transport.timeout)
@@ -188,7 +190,7 @@ def _driver(experiment: Experiment, request: Request, watch: Watch | None, ranks
             finalization.patience = experiment.transport.timeout
 
 
-def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: float, is_alone: bool) -> None:
+def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: float) -> None:
     """Add advice to the record of a failed run. A guess is stored first, since the trials may be interrupted."""
     record = outcome.run_record
     is_from_earlier = outcome.again or record.begun_by
@@ -203,14 +205,14 @@ def _advise(e: Experiment, outcome: Outcome, folder: RunFolder, trial_seconds: f
             return
         record.advice = guess
         folder.amend(record)
-        if is_alone and e.device == "cpu":
+        if trial_seconds:
             record.advice = advice.tried(e, outcome, _trial, trial_seconds) or guess
             folder.amend(record)
 
 
-def _trial(experiment: Experiment, watch: Watch) -> Outcome:
+def _trial(experiment: Experiment) -> Outcome:
     experiment = replace(experiment, record=replace(experiment.record, log=""))
-    outcome = run_as_requested(experiment, Request(), watch, Ranks(), try_remedies=False)
+    outcome = run_as_requested(experiment, Request(), Silent(), Ranks(), try_remedies=False)
     raise_for(outcome.signal)
     return outcome
 

@@ -11,10 +11,14 @@ from pathlib import Path
 import pytest
 
 import decentral
+from decentral.algorithms import NIDS
+from decentral.autotune import prices
 from decentral.errors import RunWarning
 from decentral.experiment import load
-from decentral.runner import Reason
+from decentral.preparation import cache
+from decentral.runner import Reason, Silent
 from decentral.runner.judging import advice, findings
+from decentral.runner.judging.advice import COSTLY_SECONDS
 from decentral.runner.outcome import Ending
 from decentral.storage import formats, wrong_start
 from decentral.storage.run_record import RunRecord
@@ -34,7 +38,7 @@ NETWORK = "target= rounds=30 problem=torch problem.model=mlp problem.params.hidd
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv(advice.SECONDS, "inf")
+    monkeypatch.setattr(advice, "COSTLY_SECONDS", COSTLY_SECONDS)
     Path("run.toml").write_text(CONFIG)
 
 
@@ -56,7 +60,7 @@ def remedy_in(text):
     "settings, finding, keys",
     [
         ("published=true algorithm.compressor=rand-k:8", "diverged. A trial", ["compressor"]),
-        ("algorithm=lead algorithm.compressor=absolute", "became unstable. A trial", ["compressor"]),
+        ("algorithm=lead algorithm.compressor=absolute", "did not learn", ["compressor"]),
         ("algorithm.dual_step=5 algorithm.step_size=0.05 network.loss=0.2", "diverged. A trial", ["dual_step"]),
         ("algorithm=extra algorithm.mixing_step=50 algorithm.step_size=99", "diverged", ["step_size", "mixing_step"]),
         ("algorithm=nids algorithm.step_size=1e-7", "did not learn (with the given step sizes). A", ["step_size"]),
@@ -73,8 +77,9 @@ def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, setti
     assert decentral.run(load("run.toml", settings.split() + remedy)).status == "target"
 
 
-def test_a_network_learns_with_the_remedy_of_the_python_api():
+def test_a_network_learns_with_the_remedy_of_the_python_api(monkeypatch):
     pytest.importorskip("torch")
+    monkeypatch.setattr(advice, "LEAST_SECONDS", 5.0)  # Dropping the needless change takes two searches.
     settings = [*NETWORK.split(), "algorithm=d-psgd", "algorithm.step_size=0.5", "algorithm.mixing_step=9"]
     with pytest.warns(RunWarning, match="A trial .* --set algorithm.mixing_step=1.0"):
         failed = decentral.run(load("run.toml", settings))
@@ -104,35 +109,54 @@ def test_an_error_floor_convergence_and_too_few_rounds_are_no_failures(settings)
 
 
 @pytest.mark.core
-def test_a_trial_that_runs_out_of_time_proves_nothing(monkeypatch):
-    progress = advice.Trials.progress
-
-    def expire(trials, k, row):
-        trials.deadline = 0
-        progress(trials, k, row)
-
-    monkeypatch.setattr(advice.Trials, "progress", expire)
+def test_a_trial_that_runs_out_of_work_proves_nothing(monkeypatch):
+    monkeypatch.setattr(advice, "LEAST_SECONDS", 0.0)
     outcome = decentral.run(load("run.toml", ["algorithm=extra", "algorithm.step_size=99"]))
     assert outcome.advice.endswith("Untested remedy: --set algorithm.step_size=auto")
 
 
+def rounds_of_trials(monkeypatch, settings):
+    """Return the rounds that NIDS makes after a run that does not learn, in trials and in their searches."""
+    calls = []
+    one_round = NIDS.round
+    monkeypatch.setattr(NIDS, "round", lambda *arguments: calls.append(1) or one_round(*arguments))
+    outcome = decentral.run(load("run.toml", ["algorithm=nids", "algorithm.step_size=1e-12", "target=", *settings]))
+    assert outcome.record["cause"] == "not_learned"
+    return len(calls) - outcome.rounds
+
+
+@pytest.mark.parametrize(("rounds", "least_seconds"), [(30, 0.02), (300, 0.02), (3000, 0.0)])
+def test_the_trials_take_at_most_the_least_seconds_or_the_work_of_the_run(monkeypatch, rounds, least_seconds):
+    """A round costs 1e-4 counted seconds here, and nothing else costs anything."""
+    monkeypatch.setattr(advice, "LEAST_SECONDS", least_seconds)
+    monkeypatch.setattr(prices, "SET_UP", 0.0)
+    monkeypatch.setattr(cache, "_last", cache.Cache())  # It would spare the trials their search.
+    for name in ("on_problem", "on_surrogate", "of_run"):
+        monkeypatch.setattr(prices, name, lambda *_: prices.Prices(round=1e-4, gradient=1e-12))
+    allowed = max(rounds, least_seconds / 1e-4)
+    assert 0.9 * allowed < rounds_of_trials(monkeypatch, [f"rounds={rounds}"]) <= allowed + 1
+
+
+def test_a_costly_run_gets_no_trials(monkeypatch):
+    monkeypatch.setattr(prices, "of_run", lambda *_: prices.Prices(round=1.0, gradient=0.0))
+    assert rounds_of_trials(monkeypatch, ["rounds=21"]) == 0
+
+
+class Undisturbed(Silent):
+    def start(self, record, first, rounds): ...
+
+
 def test_an_interrupt_during_a_trial_stops_the_program_and_keeps_the_result(monkeypatch):
-    monkeypatch.setattr(advice.Trials, "start", lambda *_: signal.raise_signal(signal.SIGINT))
+    monkeypatch.setattr(Silent, "start", lambda *_: signal.raise_signal(signal.SIGINT))
     experiment = load("run.toml", ["algorithm=extra", "algorithm.step_size=99"])
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
         with pytest.raises(KeyboardInterrupt):
-            decentral.run(experiment)
+            decentral.run(experiment, watch=Undisturbed())
     finally:
         signal.signal(signal.SIGINT, previous)
     stored = decentral.run(experiment)
     assert stored.again and stored.remedy == ["algorithm.step_size=auto"]
-
-
-def test_a_wrong_time_limit_is_refused_before_the_run(command, monkeypatch):
-    monkeypatch.setenv(advice.SECONDS, "soon")
-    found = command("run", "run.toml")
-    assert found.status == 2 and "=soon: give a number" in found.err and not Path("results").exists()
 
 
 def views(command, study):
@@ -241,7 +265,7 @@ def test_a_result_without_the_mixing_that_its_configuration_implies_is_marked(gi
 @pytest.mark.parametrize(("agents", "is_drift"), [(3.3, True), (2.6, False)])
 def test_drift_is_the_first_suspect_of_a_run_that_did_not_learn(agents, is_drift):
     e = load("run.toml", ["target=", "rounds=30", "algorithm.step_size=1e-9", 'record.metrics=["loss"]'])
-    outcome = decentral.run(e, try_remedies=False, watch=advice.Silent())
+    outcome = decentral.run(e, try_remedies=False, watch=Silent())
     found = advised(e, outcome, {"mean_model": 2.55, "agents": agents, "worst": agents})
     assert found.text.startswith("did not learn") and ("far worse" in found.text) == is_drift
     assert (found.set == ["algorithm.local_steps=1", "rounds=150"]) == is_drift

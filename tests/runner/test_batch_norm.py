@@ -37,7 +37,6 @@ estimator = { name = "momentum", steps = 2, batch = 16, step_size = 0.05 }
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("DECENTRAL_ADVICE_SECONDS", "0")
     Path("normed.py").write_text(NET)
     Path("run.toml").write_text(CONFIG)
 

@@ -125,8 +125,7 @@ def test_data_that_change_during_the_study_are_refused(tmp_path):
         study(tmp_path, data=drifting, workers=1)
 
 
-def test_each_kind_of_warning_is_printed_once_with_a_count(tmp_path, capsys, monkeypatch):
-    monkeypatch.setenv("DECENTRAL_ADVICE_SECONDS", "0")
+def test_each_kind_of_warning_is_printed_once_with_a_count(tmp_path, capsys):
     vary = {"algorithm.step_size": [1e-4, 2e-4, 100.0, 200.0, 400.0]}
     with warnings.catch_warnings(record=True) as warned:
         warnings.simplefilter("always")

@@ -30,7 +30,6 @@ JOB = {"name": "job", "algorithm": "d-psgd", "step_size": 0.02, "graph": "path:2
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("DECENTRAL_ADVICE_SECONDS", "0")
 
 
 def task(**changes):

@@ -27,7 +27,6 @@ JOB = {"graph": "complete:3", "rounds": 6, "step_size": 0.05, "record": {"metric
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("DECENTRAL_ADVICE_SECONDS", "0")
     Path("net.py").write_text(NET)
 
 

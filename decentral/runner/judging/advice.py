@@ -5,34 +5,29 @@ Some causes have one remedy. For the others, the run is repeated in a temporary 
 """
 
 import math
-import os
 import tempfile
-import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import numpy as np
 
 from decentral import logs
 from decentral.algorithms.choice import Source
-from decentral.errors import ConfigError
+from decentral.autotune.work import Work, counted_in
 from decentral.experiment import Experiment, parse
 from decentral.experiment.remedy import as_options
 from decentral.metrics.names import ERRORS
 from decentral.runner.judging import findings
 from decentral.runner.judging.remedies import Change, against_drift, first_guess, remedies
 from decentral.runner.outcome import Outcome, Reason
-from decentral.runner.progress import Silent, Watch
 from decentral.storage.records import Row
 from decentral.storage.run_record import Advice, Cause, RunRecord
 
 log = logs.Logger(__name__)
-SECONDS = "DECENTRAL_ADVICE_SECONDS"
-"""The environment variable that limits the processor time of the trials after one run."""
-DEFAULT_SECONDS = 20.0
-LEAST_TRIAL_ROUNDS = 100
-"""No trials begin unless the time suffices for so many rounds, or for all rounds of a run without a target."""
+LEAST_SECONDS = 1.0
+"""The trials may take so much work, in the counted seconds of `autotune.prices`, even if the run has taken less."""
+COSTLY_SECONDS = 20.0
+"""A run that has taken more gets no trials, because each would take about as long again."""
 ADVISED_FALL = 1e6
 """In place of a target that was too loose, the advice is the first error divided by this."""
 SEARCHED = (
@@ -40,16 +35,14 @@ SEARCHED = (
 )  # fmt: skip
 """The causes for which trials find the keys to change."""
 
-Runner = Callable[[Experiment, Watch], Outcome]
+Runner = Callable[[Experiment], Outcome]
 
 
-def allowed_seconds() -> float:
-    """Return the processor time for the trials after one run. Raise ConfigError if its variable is invalid."""
-    text = os.environ.get(SECONDS) or DEFAULT_SECONDS
-    with suppress(ValueError):
-        if float(text) >= 0:
-            return float(text)
-    raise ConfigError(f"{SECONDS}={text}: give a number of seconds, at least 0")
+def allowed_seconds(of_run: float) -> float:
+    """Return the counted seconds of all trials after a run that has taken so many."""
+    if of_run > COSTLY_SECONDS:
+        return 0.0
+    return max(LEAST_SECONDS, of_run)
 
 
 def untried(e: Experiment, outcome: Outcome) -> Advice | None:
@@ -155,20 +148,15 @@ def _options(e: Experiment, record: RunRecord) -> list[list[Change]]:
 
 
 def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advice | None:
-    """Return the entry "advice" of run.json as trials establish it, or None if none apply or fit into `seconds`."""
+    """Return the entry "advice" of run.json as trials establish it, or None if none apply. `seconds` are counted."""
     record = outcome.run_record
-    least_rounds = record.rounds
-    if e.target:
-        least_rounds = min(least_rounds, LEAST_TRIAL_ROUNDS)
-    if record.seconds / max(outcome.rounds, 1) * least_rounds >= seconds:
-        return None
-    trials = Trials(e, run, time.process_time() + seconds, math.inf)
+    trials = Trials(e, run, Work(limit=seconds), math.inf)
     if record.cause == Cause.DRIFT:
-        log.info(f"the agents drifted apart: testing a remedy for up to {seconds:g} s ({SECONDS})")
+        log.info("the agents drifted apart: testing a remedy")
         return _against_drift(e, record, trials)
     if record.cause not in SEARCHED:
         return None
-    log.info(f"the run {record.finding}: testing remedies for up to {seconds:g} s ({SECONDS})")
+    log.info(f"the run {record.finding}: testing remedies")
     metric = findings.progress_metric(e, outcome.trace)
     if metric and outcome.status == "finished" and not record.did_not_learn:
         trials.level = outcome.trace[metric][-1] / 10  # A smaller step size may only postpone a stall.
@@ -235,36 +223,33 @@ class Cure:
 
 
 @dataclass
-class Trials(Silent):
-    """Repeats a run with changes. As the watch of these runs, it ends them at the deadline.
+class Trials:
+    """Repeats a run with changes.
 
     Attributes:
-        deadline: A value of `time.process_time`.
+        work: That of all trials, with their step-size searches. The trial that reaches its limit ends there.
         level: The value below which the metric of a trial must end.
     """
 
     experiment: Experiment
     run: Runner
-    deadline: float
+    work: Work
     level: float
 
     @property
     def expired(self) -> bool:
-        return time.process_time() > self.deadline
-
-    def progress(self, k: int, row: Row) -> None:
-        if self.expired:
-            raise TimeoutError
+        return self.work.is_exhausted
 
     def test(self, changes: list[Change]) -> Cure | None:
-        """Run with these changes. Return None if that fails, or if the time is up."""
+        """Run with these changes. Return None if that fails, or if the work is used up."""
         if not changes or self.expired:
             return None
         overrides = [change.remedy.override for change in changes]
         try:
             with tempfile.TemporaryDirectory(prefix="decentral-") as folder, logs.listening(mute=True):
                 e = parse(self.experiment.table() | {"out": folder}, overrides)
-                outcome = self.run(e, self)
+                with counted_in(self.work):
+                    outcome = self.run(e)
                 cure = _cure(e, outcome, changes, self.level)
         except Exception:  # whatever a trial raises, also in the user's code, must not cost the result of the run
             return None

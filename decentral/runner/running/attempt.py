@@ -10,6 +10,8 @@ import numpy as np
 
 from decentral import logs
 from decentral._version import __version__
+from decentral.autotune import prices
+from decentral.autotune.work import current_work
 from decentral.errors import ConfigError, DivergedError
 from decentral.experiment import Experiment
 from decentral.experiment.schema import RecordTable
@@ -164,6 +166,11 @@ class Attempt:
         self._sent_by_all = Sent()  # at the last evaluated row, like the next
         self._sent_by_this = Sent()
 
+        assert setup.facts is not None
+        self._prices = prices.of_run(setup, setup.facts)
+        self._work = current_work()
+        self._work.count(prices.SET_UP + prices.SET_UP_PASSES * self._prices.gradient)
+
     def run(self) -> Ending:
         """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
         self.watch.start(self.ledger.record.content, self.k, self.setup.first + self.settings.length.rounds)
@@ -209,6 +216,7 @@ class Attempt:
 
         for k, state in states:
             self.k, self.state = k, state
+            self._work.count(self._prices.round)
             self.training.after_round(k)
             is_recorded = self._takes_snapshot(k)
             if self.hood.will_send and (is_recorded or self.clock):
@@ -356,6 +364,7 @@ class Attempt:
             self.ledger.warnings.append(text)
 
     def _take_row(self, x: Array) -> None:
+        self._work.count(self._prices.gradient)
         with self._counting("metrics"):
             self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
         if self.clock:
