@@ -81,6 +81,15 @@ def test_a_metric_of_runs_with_a_target_is_read_at_their_end(steps):
     assert "ended there" in notes and "(diverged)" in notes
 
 
+@pytest.mark.parametrize(("least", "scale"), [(1e-30, "log"), (0.0, "symlog"), (-1e-17, "symlog"), (-0.5, "linear")])
+def test_an_error_of_about_zero_keeps_the_axis_logarithmic(lossy, least, scale):
+    runs = read_runs(lossy[0].folder.parent)
+    for run in runs:
+        run.trace["gap"][-1] = run.settings.get("network.loss") or least
+    panel, _ = drawn("gap:network.loss", runs)
+    assert panel.get_yscale() == scale and panel.get_ylim()[0] < least
+
+
 def changed(runs, key, values):
     """Return fresh copies of these runs, as if each loss of `LOSSES` had come with a value of another key."""
     copies = read_runs(runs[0].folder.parent)

@@ -8,6 +8,7 @@ from unittest import mock
 
 import pytest
 
+from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.transport.watchdog import watch
 from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, torch, train
@@ -239,7 +240,7 @@ def test_a_state_resumes_with_its_edge_update(update):
 
 def test_a_zero_sum_update_that_cannot_hold_is_refused_unless_a_state_has_begun_with_it():
     keys = {"algorithm": "lt-admm-cc", "form": "A", "compressor": "top-k:2"}
-    with pytest.raises(decentral.ConfigError, match="needs an unbiased compressor"):
+    with pytest.raises(ConfigError, match="needs an unbiased compressor"):
         joined(seeded(), **keys, edge_update="zero-sum")
     with joined(seeded(), **keys)[1] as peers:
         state = peers.state_dict()

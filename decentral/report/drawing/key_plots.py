@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 WIDE = 10.0
 """An axis is logarithmic if its positive values differ by this factor."""
+NEGLIGIBLE = 1e-3
+"""A negative value within this share of the largest counts as a rounding error, as in the gap at the optimum."""
 TICK_ROOM = 0.11
 """The least distance between two labels on the x-axis, as a share of its length."""
 LEGEND_LINE = 0.155  # inches
@@ -287,7 +289,8 @@ def _absence(row: Row) -> str:
 def _scale(values: Sequence[float], asked: str | None) -> dict[str, Any]:
     """Return the arguments of `set_xscale` for these values. A logarithmic axis gets a linear part for the value 0."""
     sizes = [abs(value) for value in values if value]
-    is_wide = bool(sizes) and min(values) >= 0 and max(sizes) >= WIDE * min(sizes)
+    is_signed = min(values) < -NEGLIGIBLE * max(values)
+    is_wide = bool(sizes) and not is_signed and max(sizes) >= WIDE * min(sizes)
     if not sizes or asked == "linear" or (asked is None and not is_wide):
         return {"value": "linear"}
     if min(values) > 0:
