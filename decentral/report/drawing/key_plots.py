@@ -189,13 +189,15 @@ class KeyFigure:
         transform = panel.xaxis.get_transform()
         places = transform.transform(list(positions.values()))
         length = np.ptp(places)
-        ticks, last = {}, -math.inf
+        ticks: dict[float, str] = {}
+        last = -math.inf
         for text, place in zip(values, places, strict=True):
             if place - last >= TICK_ROOM * length:
                 ticks[positions[text]], last = value_in_words(values[text]), place
         panel.set_xticks(list(ticks), list(ticks.values()))
         panel.xaxis.set_minor_locator(need("matplotlib.ticker", "a figure").NullLocator())
-        panel.set_xlim(transform.inverted().transform([places[0] - 0.05 * length, places[-1] + 0.05 * length]))
+        left, right = transform.inverted().transform([places[0] - 0.05 * length, places[-1] + 0.05 * length])
+        panel.set_xlim(left, right)
         panel.set_xlabel(for_matplotlib(_key_as_label(self.plot.key)))
         return positions
 
