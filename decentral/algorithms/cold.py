@@ -146,6 +146,7 @@ class DynaCOLD(COLD):
     name: ClassVar[str] = "dyna-cold"
     label: ClassVar[str] = "Dyna-COLD"
     edgewise: ClassVar[bool] = False
+    scales_messages: ClassVar[bool] = True
     origin: ClassVar[str] = "reading"
 
     def __post_init__(self) -> None:
