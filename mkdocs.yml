@@ -65,6 +65,7 @@ nav:
       - federated.md
       - compressors.md
       - graphs.md
+      - interventions.md
       - data.md
       - step-sizes.md
   - PyTorch:

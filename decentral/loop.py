@@ -10,6 +10,7 @@
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -40,15 +41,19 @@ from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix
+from decentral.interventions.base import Intervention
 from decentral.kernels import cupy_settings
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.references import ArcReferences
+from decentral.neighborhood.seam import HookedOracle, Seam
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.problems import Problem
 from decentral.problems.neural import NeuralProblem, masked_entries, restore_masked
 from decentral.problems.on_device import evaluated
 from decentral.problems.sparse_coordinates import AnyCoordinates
-from decentral.state import Agents, Array, aligned_copy, rows
+from decentral.state import Agents, Array, aligned_copy, rows, with_field
+
+PLAINLY = nullcontext()
 
 
 @dataclass(eq=False, frozen=True)
@@ -75,6 +80,9 @@ class Setup:
         x_star: The minimizer, shape (d,), if the run records `distance_sq`.
         resolved: The type and the length of a configured run.
         extrapolate_every: The rounds between two extrapolations of the state, or 0 for none.
+        interventions: What changes the gradients and the messages of the method, in this order.
+        attackers: The agents that the interventions are told of, and that a run leaves out of its measurements.
+        honest: If there are any, the neighborhood and the losses of the other agents. See `measured`.
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
         choice: The record of how `decentral.setup` chose the parameters, with the source of each.
@@ -97,6 +105,9 @@ class Setup:
     x_star: Array | None = None
     resolved: ResolvedRun = None  # type: ignore[assignment]
     extrapolate_every: int = 0
+    interventions: tuple[Intervention, ...] = ()
+    attackers: tuple[int, ...] = ()
+    honest: Setup | None = None
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
     choice: Choice = field(init=False, default_factory=Choice)
@@ -123,9 +134,27 @@ class Setup:
     def close(self) -> None:
         """Release the communication resources, and a task's workers. Collective: all ranks must call it."""
         self.hood.close()
+        if self.honest is not None:
+            self.honest.hood.close()
         if isinstance(self.problem, NeuralProblem):
             self.problem.close()
             cupy_settings.restore()
+
+    @property
+    def measured(self) -> Setup:
+        """The set-up of the agents that a run measures and exports, which are all but the attackers. It cannot make rounds."""
+        if self.honest is None:
+            return self
+        part = {"hood": self.honest.hood, "problem": self.honest.problem, "start": self.of_honest(self.start)}
+        oracle = copy(self.oracle)
+        oracle.problem = self.honest.problem
+        return self.amended(**part, oracle=oracle, honest=None)
+
+    def of_honest(self, rows: Agents) -> Agents:
+        """Return the rows of the local agents that are `measured`."""
+        if self.honest is None:
+            return rows
+        return rows[np.searchsorted(self.graph.ids[self.hood.agents], self.honest.graph.ids[self.honest.hood.agents])]
 
     @property
     def coordinates(self) -> AnyCoordinates | None:
@@ -252,23 +281,17 @@ def rounds(
     if setup.schedule is not None:
         check_schedule(method)
         method = _scheduled(setup.method, schedule, setup.first)
-    hood.settle()  # An earlier loop may have been left early.
-    hood.take_part(None)
-    hood.rest(None)
-    hood.keep_arcs(is_asynchronous(method))
-    hood.follow_edges(_works_by_edge(method, hood))
-    hood.first = setup.first
-    hood.turn(0 if checkpoint is None else checkpoint.round)
-    hood.end_turn()
-    hood.count_from()
+    seam = Seam(setup.interventions, setup.attackers, method, hood) if setup.interventions else None
+    _prepare_neighborhood(setup, method, seam, 0 if checkpoint is None else checkpoint.round)
     oracle.evaluations[...] = 0
     adapt(oracle, method)
-    gradients = for_method(oracle, method, hood)
+    gradients = for_method(HookedOracle(oracle, seam) if seam and seam.has("gradient") else oracle, method, hood)
+    added = {"interventions": seam and seam.init(setup.start)}
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
     _refuse_replicas(method, state, hood)
-    if block:
-        history = extrapolation.empty_history(state)
-        state = extrapolation.with_history(state, history)
+    added["extrapolation"] = extrapolation.empty_history(state) if block else None
+    added = {name: value for name, value in added.items() if value}
+    state = _with_fields(state, added)
     if checkpoint is not None:
         begun = 0 if checkpoint.arrays else oracle.evaluations
         checkpoint.restore(state, hood)
@@ -278,6 +301,8 @@ def rounds(
             follow_step(last_step, state, last_step.step_size / checkpoint.step_size, hood)
     last = setup.first + setup.rounds if count is None and setup.rounds is not None else count
     overlaps = not complete and hood.ranks > 1 and declared(method, "overlaps") is True
+    if seam and seam.has("outgoing", "incoming", "combine"):  # The hooks belong to the round that sends.
+        overlaps = False
     is_network = isinstance(setup.problem, NeuralProblem)
     while True:
         is_last = last is not None and k >= last
@@ -296,7 +321,9 @@ def rounds(
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
             masked = masked_entries(setup.problem, state.x) if is_network else []
-            state = method.round(state, k - setup.first, hood, gradients)
+            with seam.applied(k - setup.first) if seam else PLAINLY:
+                state = method.round(state, k - setup.first, hood, gradients)
+            state = _with_fields(state, added)  # A round may return a new state.
             restore_masked(state.x, masked)
             hood.defers = False
             if undo is not None:
@@ -304,8 +331,27 @@ def rounds(
         hood.end_turn()
         k += 1
         if block:
-            state = extrapolation.with_history(state, history)  # A round may return a new state.
             extrapolation.after_round(state, k - setup.first, block, hood)
+
+
+def _prepare_neighborhood(setup: Setup, method: Any, seam: Seam | None, k: int) -> None:
+    """Forget what an earlier loop has set, which may have been left early, and select the layout for `init`."""
+    hood = setup.hood
+    hood.settle()
+    hood.take_part(None)
+    hood.rest(None)
+    hood.keep_arcs(is_asynchronous(method))
+    hood.follow_edges(_works_by_edge(method, hood) or (seam is not None and not hood.asynchronous))
+    hood.first = setup.first
+    hood.turn(k)
+    hood.end_turn()
+    hood.count_from()
+
+
+def _with_fields(state: Any, added: dict[str, Any]) -> Any:
+    for name, value in added.items():
+        state = with_field(state, name, value)
+    return state
 
 
 def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:

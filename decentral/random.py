@@ -31,6 +31,7 @@ WEYL = (0x9E3779B9, 0xBB67AE85)
 class Purpose(IntEnum):
     """What a random draw is used for. A message of stream s, from 0 to 15, uses its purpose plus 16 s."""
 
+    INTERVENTION = 0
     AGENT_MESSAGE = 1
     ARC_MESSAGE = 2
     BATCH = 3

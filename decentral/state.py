@@ -85,6 +85,20 @@ def drop_later_fields(state: Any, stored: Collection[str], prefix: str = "") -> 
             setattr(state, field.name, None)
 
 
+def with_field(state: Any, name: str, value: Any) -> Any:
+    """Return the state with a further field that holds a dataclass, so that checkpoints and estimates of memory include it."""
+    if getattr(state, name, None) is value:
+        return state
+    values = {field.name: getattr(state, field.name) for field in dataclasses.fields(state)}
+    kinds: tuple[type, type] = type(state), type(value)
+    return _class_with_field(name, *kinds)(**values, **{name: value})
+
+
+@cache
+def _class_with_field(name: str, kind: type, field_type: type) -> type:
+    return dataclasses.make_dataclass(kind.__name__, [(name, field_type)], bases=(kind,), kw_only=True)
+
+
 def rows_of(agents: Array, counts: Array) -> Array:
     """Return the global row indices of the given agents. `counts` holds the number of rows of every agent."""
     ends = np.cumsum(counts)

@@ -22,8 +22,8 @@ Walker, Ni. Anderson acceleration for fixed-point iterations. SIAM J. Numer. Ana
 
 import copy
 import math
-from dataclasses import dataclass, fields, make_dataclass
-from functools import cache, cached_property
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -108,20 +108,6 @@ def refusal(reason: str) -> ConfigError:
     return ConfigError(f"extrapolate = true does not apply: {reason}. Change that, or leave out extrapolate")
 
 
-@cache
-def _class_with_history(kind: type) -> type:
-    return make_dataclass(kind.__name__, [("extrapolation", History)], bases=(kind,), kw_only=True)
-
-
-def with_history(state: Any, history: History) -> Any:
-    """Return the state with the further field `extrapolation`, so that checkpoints and estimates of memory include it."""
-    if getattr(state, "extrapolation", None) is history:
-        return state
-    values = {field.name: getattr(state, field.name) for field in fields(state)}
-    kind: type = type(state)
-    return _class_with_history(kind)(**values, extrapolation=history)
-
-
 def empty_history(state: Any) -> History:
     blocks = [Block(copy.deepcopy(state), np.zeros_like(state.x)) for _ in range(MEMORY)]
     products = namespace(state.x).zeros((len(state.x), MEMORY, MEMORY), np.float64)
@@ -135,7 +121,7 @@ def _consecutive(x: Agents) -> Agents:
 
 
 def after_round(state: Any, done: int, block: int, hood: Neighborhood) -> None:
-    """Apply (1) and (2) to a state `with_history`, if a block ends after `done` rounds. COLLECTIVE."""
+    """Apply (1) and (2) to a state with the field `extrapolation`, if a block ends after `done` rounds. COLLECTIVE."""
     history: History = state.extrapolation
     if sums_after(done, block):
         hood.settle()

@@ -13,6 +13,9 @@ CLIENTS_FLOOR = "a random choice of clients leaves a noise floor"
 WEIGHT_DECAY_FLOOR = "weight_decay is not part of the loss"
 MINIBATCH_FLOOR = "minibatch gradients without variance reduction leave a noise floor at constant steps"
 SNAPSHOT_FLOOR = "random snapshots leave a noise floor at constant steps"
+NOISE_FLOOR = "network.noise leaves a noise floor"
+DELAY_FLOOR = "late messages leave a bias"
+INTERVENTION_FLOOR = "the intervention or the attackers may keep the honest agents from their optimum"
 CONDITIONAL = (ADAMW_FLOOR, LOCAL_FLOOR, COMPRESSION_FLOOR)
 """The values of `Algorithm.floor` that describe a method's usual keys. With other keys it may be exact."""
 

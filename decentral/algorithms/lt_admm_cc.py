@@ -272,7 +272,7 @@ class LTADMMCC(Keys):
         if self.form not in ("auto", "E") and not (self.form == "A" and published):
             raise ConfigError(
                 f'algorithm.form = "{self.form}" keeps one reference of x for all neighbors, and {where} they do not all '
-                f'get each message: give form = "D", or leave it out{remedy}'
+                f'get the same messages: give form = "D", or leave it out{remedy}'
             )
         log.info(f"{where} {self.label} takes form D, which has one message and one reference for each arc")
         return replace(self, form="D")

@@ -175,7 +175,7 @@ class _Iteration:
         """The squared norm of what the projections leave out of X_j − X_i, on each arc. COLLECTIVE."""
         with hood.uncounted():
             models = hood.exchange(hood.to_neighbors(PLAIN, self.s.x, 0))
-        apart = hood.heads(models) - hood.spread(self.s.x)
+            apart = hood.heads(models) - hood.spread(self.s.x)
         rests = []
         for matrix, (unit, _) in zip(self.matrices, self.sides, strict=True):
             whole = matrix.of(apart)

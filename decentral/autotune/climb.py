@@ -99,7 +99,9 @@ def search_alone(subject: Subject, plan: Plan) -> Result:
     setup, facts = subject.setup, subject.facts
     problem = subject.losses(np.arange(facts.agents), 1)
     hood = InProcess(setup.graph, setup.weights)
-    alone = Setup(setup.method, hood, Oracle(problem, setup.oracle.estimator, hood.agents))
+    alone = Setup(
+        setup.method, hood, Oracle(problem, setup.oracle.estimator, hood.agents), interventions=setup.interventions
+    )
     if subject.start is not None:
         alone.start[...] = subject.start
     return search(alone, facts, Scorer(alone, facts, problem, trains_on_all=True), plan)

@@ -106,7 +106,9 @@ class Scorer:
             return self._scores[label]
         hood = self.setup.hood
         oracle = TrialOracle(self.training, self.setup.oracle.estimator, hood.agents, seed=1)
-        trial = Setup(method, hood, oracle, self.setup.start, problem=self.sample)
+        trial = Setup(
+            method, hood, oracle, self.setup.start, problem=self.sample, interventions=self.setup.interventions
+        )
         if not should_agree(method):
             agents = 0
         score = FAILED

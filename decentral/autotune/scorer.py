@@ -23,6 +23,7 @@ from decentral.autotune.space import Space
 from decentral.autotune.work import current_work
 from decentral.compressors import Compressor
 from decentral.estimators import Estimator, Oracle
+from decentral.interventions import Intervention
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import Neighborhood
 
@@ -88,6 +89,7 @@ class Trials:
     prices: Prices
     budget: Budget
     compressor: Compressor | None = None
+    interventions: tuple[Intervention, ...] = ()
     tried: list[Method] = field(default_factory=list)
 
     @property
@@ -114,7 +116,7 @@ class Trials:
         k, due = 0, least_step
         start = np.tile(self.meter.first_model, (self.hood.n, 1))
         try:
-            for k, state in rounds(Setup(method, self.hood, oracle, start)):
+            for k, state in rounds(Setup(method, self.hood, oracle, start, interventions=self.interventions)):
                 progress.count_round(self.prices.round)
                 if k == due:
                     current_work().count(self.prices.gradient)

@@ -77,7 +77,8 @@ def _on_problem(testbed: Testbed, method: Method, plan: Plan, earlier: Candidate
     meter = Meter(problem, subject.target, facts.L, spread_weight=_spread_weight(plan), start=subject.start)
     if needs_optimum(subject.target):
         meter = replace(meter, optimum=optimum(problem, hood)[0])
-    trials = Trials(meter, hood, setup.oracle.estimator, prices.on_problem(setup, facts), Budget(plan.seconds))
+    price = prices.on_problem(setup, facts)
+    trials = Trials(meter, hood, setup.oracle.estimator, price, Budget(plan.seconds), None, setup.interventions)
     space = Space(Formulas(method, testbed.facts, facts), plan.keys, max_reference_step(method, facts.d))
     formulas = space.point_of(open_values(method, Formulas(method, facts).tuned()))
     starts = moves.starts(space)
@@ -151,7 +152,9 @@ def _with_exact_gradients(subject: Subject, method: Method, plan: Plan, testbed:
         share *= 2
     budget = Budget(plan.seconds * min(share, most_share))
     hood = InProcess(setup.graph, setup.weights)
-    trials = Trials(meter, hood, None, price, budget, for_any_width(compressor_of(method), facts.d))
+    trials = Trials(
+        meter, hood, None, price, budget, for_any_width(compressor_of(method), facts.d), setup.interventions
+    )
     if trials.affordable_rounds < FEWEST_ROUNDS:
         return NoValues.TOO_COSTLY
     formulas = Formulas(method, facts, problem_facts=subject.facts)

@@ -159,7 +159,11 @@ def _published_values(e: Experiment) -> Default | None:
     if not e.published:
         return None
     method, _ = e.method()
-    return Default(paper_values(method, e.algorithm, e.network.delivers_all(method)), "", Source.PAPER)
+    return Default(
+        paper_values(method, e.algorithm, e.network.delivers_all(method) and not e.network.changes_arrivals),
+        "",
+        Source.PAPER,
+    )
 
 
 def _replacement(e: Experiment) -> Default | None:

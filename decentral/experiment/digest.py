@@ -69,7 +69,7 @@ def canonical(table: dict[str, Any], roles: Roles, objective: str, sites_digest:
     weights = table["graph"]["weights"]
     if isinstance(weights, dict) and isinstance(weights.get("matrix"), str):
         weights["matrix"] = file_digest(weights["matrix"])
-    for section in ("algorithm", "problem", "data"):
+    for section in ("algorithm", "problem", "data", "network"):
         if section in table:
             table[section] = _by_content(table[section])
     return json.dumps(table, sort_keys=True, separators=(",", ":"))

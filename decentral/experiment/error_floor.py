@@ -2,7 +2,9 @@
 
 from decentral.algorithms import floors
 from decentral.algorithms.base import compressor_of
+from decentral.algorithms.checks import is_asynchronous
 from decentral.experiment.schema import Experiment
+from decentral.interventions.links import Delay, Noise
 from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.problems.consensus import Consensus
@@ -17,9 +19,13 @@ def floor_reason(setup: Setup) -> str | None:
     causes = []
     if not isinstance(setup.problem, Consensus):  # It has no gradients that could differ.
         causes = floors.of_method(method, estimator, setup.graph.n_agents)
+    kinds = set(map(type, setup.interventions))
     applies = {
         floors.SNAPSHOT_FLOOR: _has_random_full_gradients(setup) and floors.MINIBATCH_FLOOR not in causes,
         floors.COMPRESSION_FLOOR: not compressor_of(method).relative and not method.scales_messages,
+        floors.NOISE_FLOOR: Noise in kinds,
+        floors.DELAY_FLOOR: Delay in kinds and not is_asynchronous(method),
+        floors.INTERVENTION_FLOOR: bool(kinds - {Noise, Delay} or setup.attackers),
     }
     return floors.in_words([*causes, *filter(applies.get, applies)])
 

@@ -1,5 +1,6 @@
 """Estimate the memory that a configuration needs, and compare it with the available memory."""
 
+import math
 from typing import Any
 
 from decentral import data, problems
@@ -62,6 +63,8 @@ def takes(
     d, held = problems.load(e.problem["name"]).size(e.problem, features, classes)
     method = e.method()[0]
     vectors = state_vectors(method, agents, arcs, ranks, changes or not e.network.delivers_all(method))
+    if delay := e.network.delay_range[1]:
+        vectors += (delay + 1) * math.ceil(method.vectors) * arcs / ranks
     history = 0.0
     if e.extrapolate is True:
         history = history_numbers(vectors, own, d, rows / ranks, classes)

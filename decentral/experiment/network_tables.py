@@ -2,12 +2,14 @@
 
 from typing import Annotated, Any, Literal
 
-from msgspec import Struct
+from msgspec import Struct, field
 
-from decentral import algorithms
+from decentral import algorithms, interventions
 from decentral.algorithms.checks import tolerates_failures
 from decentral.algorithms.family import built_in_recursion
 from decentral.errors import ConfigError
+from decentral.interventions.base import Intervention, hooks_of
+from decentral.interventions.links import Delay, Noise
 from decentral.roles import Role
 
 BYTES_PER_SECOND = {"byte": 1.0, "bit": 0.125, "kbit": 125.0, "mbit": 125e3, "gbit": 125e6}
@@ -90,12 +92,48 @@ class NetworkTable(Struct, frozen=True):
         sleep: The probability that an agent skips a round.
         retransmit: Whether a lost message is sent again until it arrives. With "auto", only the methods that need
             every message do so.
+        delay: The rounds that a message takes, or the least and the most.
+        noise: The standard deviation of the noise on each entry that arrives.
+        intervention: A user's class that changes gradients or messages, or a table with its name and its keys.
+        attackers: The agents that the metrics and the final models leave out.
     """
 
     loss: Annotated[float, Role.FROM_THE_START] = 0.0
     burst: Annotated[float, Role.FROM_THE_START] = 0.0
     sleep: Annotated[float, Role.FROM_THE_START] = 0.0
     retransmit: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = "auto"
+    delay: Annotated[int | list[int], Role.FROM_THE_START] = 0
+    noise: Annotated[float, Role.FROM_THE_START] = 0.0
+    intervention: Annotated[str | dict[str, Any], Role.FROM_THE_START] = ""
+    attackers: Annotated[list[int], Role.FROM_THE_START] = field(default_factory=list)
+
+    @property
+    def delay_range(self) -> tuple[int, int]:
+        if isinstance(self.delay, int):
+            return self.delay, self.delay
+        return self.delay[0], self.delay[1]
+
+    @property
+    def intervening_key(self) -> str:
+        """The first key that changes gradients or messages or names attackers, or ""."""
+        given = {"delay": self.delay_range[1], "noise": self.noise, "intervention": self.intervention}
+        given["attackers"] = self.attackers
+        return next((f"network.{key}" for key, value in given.items() if value), "")
+
+    def delays(self) -> tuple[Intervention, ...]:
+        """Return those of the `interventions` that the choice of step sizes allows for."""
+        return (Delay(*self.delay_range),) if self.delay_range[1] else ()
+
+    def interventions(self) -> tuple[Intervention, ...]:
+        """Return what changes the gradients and messages, in the order in which a message meets it. Raises ConfigError."""
+        noise = (Noise(self.noise),) if self.noise else ()
+        own = (interventions.build(self.intervention),) if self.intervention else ()
+        return *noise, *self.delays(), *own
+
+    @property
+    def changes_arrivals(self) -> bool:
+        """Whether the neighbors of an agent may get different vectors for one message."""
+        return any("incoming" in hooks_of(intervention) for intervention in self.interventions())
 
     @property
     def is_reliable(self) -> bool:
@@ -118,3 +156,10 @@ class NetworkTable(Struct, frozen=True):
                 raise ConfigError(f"network.{key} = {probability}: give a probability of at least 0 and below 1")
         if not (self.burst == 0 or 1 <= self.burst < float("inf")):
             raise ConfigError(f"network.burst = {self.burst}: give at least 1, or 0 for independent losses")
+        delays = [self.delay] * 2 if isinstance(self.delay, int) else self.delay
+        if len(delays) != 2 or not 0 <= delays[0] <= delays[1]:
+            raise ConfigError(
+                f"network.delay = {self.delay}: give a number of rounds, at least 0, or a range such as [0, 4]"
+            )
+        if not 0 <= self.noise < float("inf"):
+            raise ConfigError(f"network.noise = {self.noise}: give a finite standard deviation, at least 0")

@@ -19,7 +19,7 @@ VARIABLE = re.compile(
 )
 REFERENCE = re.compile(r"(.+\.py)(:.+)")
 PATH_KEYS = {"out", "x0", "graph.weights", "graph.weights.matrix", *(f"data.{key}" for key in site_paths.FILE_KEYS)}
-CODE_TABLES = ("algorithm", "problem", "data", "record")
+CODE_TABLES = ("algorithm", "problem", "data", "record", "network")
 """The tables in which "file.py:name" refers to a file."""
 
 

@@ -20,7 +20,7 @@ MAX_DEPTH = 100
 TOO_DEEP = f"nests lists or tables too deeply: at most {MAX_DEPTH} levels are allowed"
 TAKE_CODE = {
     "name", "algorithm", "compressor", "estimator", "problem", "task", "model", "loss", "prox", "prox_value", "data",
-    "graph", "topology", "metrics", "log",
+    "graph", "topology", "metrics", "log", "intervention",
 }  # fmt: skip
 """The keys that load the class or function which they name."""
 ALLOWED = "give a number, text, a boolean, or a list or dictionary of these"

@@ -56,6 +56,7 @@ class Metrics:
     Attributes:
         names: The metrics to compute.
         evaluator: The test set, if there is one.
+        traffic: The neighborhood of the rounds, if the `objective` has only some of its agents.
         maximized: The columns in which higher is better.
         keeps_mean: Whether each row is evaluated at once, and has a mean model whatever its metrics.
         own: The user's metrics, by their columns.
@@ -72,6 +73,7 @@ class Metrics:
     names: Sequence[str]
     _: KW_ONLY
     evaluator: Evaluator | None = None
+    traffic: Any = None
     maximized: tuple[str, ...] = ()
     keeps_mean: bool = False
     prices: Prices = Prices()
@@ -83,6 +85,7 @@ class Metrics:
     def __post_init__(self) -> None:
         self.problem = self.objective.problem
         self.hood = self.objective.hood
+        self.traffic = self.traffic or self.hood
         self.statistics = self.shared.statistics
         is_task = kind_of(self.problem).is_task  # Each of its models needs its own pass.
         self.snapshots = Snapshots(self.hood, self.problem.d, one_at_a_time=is_task or self.keeps_mean)
@@ -142,7 +145,7 @@ class Metrics:
 
         COLLECTIVE if a metric `reads_state`.
         """
-        hood = self.hood
+        hood = self.traffic
         sums = dict.fromkeys(TOLD, np.nan)
         for name in TOLD:
             if name in self.names and getattr(state, name, None) is not None:
@@ -161,7 +164,7 @@ class Metrics:
         has_diverged = not np.isfinite(largest(x))
         if self.hood.max(np.array([float(has_diverged)]))[0]:
             return {}
-        return {name: metric.value(state, self.hood) for name, metric in self._of_state.items()}
+        return {name: metric.value(state, self.traffic) for name, metric in self._of_state.items()}
 
     def flush(self, limit: float = np.inf) -> list[Row]:
         """Return the rows of the snapshots taken since the last flush, the same on all ranks. COLLECTIVE.
@@ -192,7 +195,7 @@ class Metrics:
         self.beyond = totals["beyond"]
         for name in TOLD:
             if not np.isnan(totals[name]).any():
-                columns[name] = totals[name] / self.hood.graph.n_agents
+                columns[name] = totals[name] / self.traffic.graph.n_agents
 
         rows = []
         for i, snapshot in enumerate(snapshots):

@@ -76,6 +76,8 @@ class Encoding(LocalOperations):
         Raises:
             NonFiniteError: If a row holds NaN or infinity.
         """
+        if self.seam is not None:
+            v = self.seam.outgoing(v, "agents")
         if isinstance(minus, ArcReferences):
             references = minus.rows.take(self.heard_slots, axis=0)
             payload = self._encode("arcs", compressor, self.spread(v), k, stream, references[: self.m], t).payload
@@ -109,6 +111,8 @@ class Encoding(LocalOperations):
         Raises:
             NonFiniteError: If a row holds NaN or infinity.
         """
+        if self.seam is not None:
+            v = self.seam.outgoing(v, "arcs")
         message = self._encode("arcs", compressor, v, k, stream, minus)
         if step is not None and minus is not None:
             message.estimate = compressor.advance(message.payload, minus, step)

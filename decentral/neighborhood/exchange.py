@@ -194,7 +194,7 @@ class Exchanges(Traffic):
 
     def _piecewise_decoder(self, message: Message) -> Any:
         """Return a function like `Eden.advance_in_pieces` if that saves memory, or None."""
-        if message.d <= PIECE or self.n > 1 or self.device is not None or self.by_edge:
+        if message.d <= PIECE or self.n > 1 or self.device is not None or self.by_edge or self.has_hooks_on_arrival:
             return None
         compressor: Any = message.compressor
         if "advance_in_pieces" in vars(type(compressor)):  # A subclass may have another format.
@@ -370,6 +370,10 @@ class Exchanges(Traffic):
             rows = compressor.decode(payload, message.d, message.dtype)
         else:
             rows = compressor.advance(payload, u, step)
+        if message.kind == "arcs" and self.seam is not None and self.has_hooks_on_arrival:
+            if self.seam.has("combine"):
+                self.seam.refuse("combine")
+            rows = self.seam.incoming(rows.copy() if rows is u else rows)
         return rows if then is None else then(rows)
 
     def _advance_arcs(
@@ -378,7 +382,7 @@ class Exchanges(Traffic):
         """Do what `_read` does, for the references of the arcs of this round in both directions."""
         compressor, references = message.compressor, message.references
         terms = None
-        if self.m and _function_of(then) is LocalOperations.disagreement:  # Each arc is a sum of one term.
+        if self.m and self._fusable(then) is LocalOperations.disagreement:  # Each arc is a sum of one term.
             sums = self.give(np.arange(self.m + 1)), self.reverse, self.weights
             terms = compressor.mix(((0, message.payload), *received), message.d, message.dtype, references, step, sums)
         result: Any
@@ -390,6 +394,10 @@ class Exchanges(Traffic):
                 result = then(result)
         u.rows[self.heard_slots] = references
         return result
+
+    def _fusable(self, then: Then | None) -> Any:
+        """Return the function of the bound method `then`, or None if a kernel may not stand in for it."""
+        return None if self.has_hooks_on_arrival else getattr(then, "__func__", None)
 
     def _decode_sent(self, message: Message, payload: Array, senders: Array, u: Array | None, step: float) -> Array:
         """Decode only the rows that were sent. The others count as zeros, which not every compressor can encode."""
@@ -413,7 +421,7 @@ class Exchanges(Traffic):
     ) -> Array | None:
         """Do what `_read` does without a copy of all payloads. Return None and do nothing if that is not possible."""
         compressor = message.compressor
-        which = _function_of(then)
+        which = self._fusable(then)
         if which in (LocalOperations.disagreement, LocalOperations.laplacian):
             weights = self.weights if which is LocalOperations.disagreement else None
             sums = compressor.mix(blocks, message.d, message.dtype, u, step, (self.ptr, self.head, weights))
@@ -467,11 +475,6 @@ class Exchanges(Traffic):
     ) -> Callable[[], dict[int, Array]]:
         """Start to swap the messages whose partners are on other ranks. Both dictionaries are by the sender's global id."""
         return lambda: {}
-
-
-def _function_of(then: Then | None) -> Any:
-    """Return the function of a bound method, or None."""
-    return getattr(then, "__func__", None)
 
 
 def _is_by_agent(messages: Messages) -> bool:

@@ -9,7 +9,7 @@ import numpy as np
 from decentral import kernels
 from decentral.neighborhood.references import ArcEstimates, ArcReferences
 from decentral.neighborhood.turns import Turns
-from decentral.state import Agents, Arcs, Array, Known
+from decentral.state import Agents, Arcs, Array, Known, blend
 
 
 class LocalOperations(Turns):
@@ -66,7 +66,11 @@ class LocalOperations(Turns):
 
     def heads(self, x: Known) -> Arcs:
         """Return x_j for each local arc i→j, shape (m, d)."""
-        return np.take(x, self.head, axis=0)
+        if self.seam is None:
+            return np.take(x, self.layout.head, axis=0)
+        if self.seam.has("combine"):
+            self.seam.refuse("combine")
+        return self.seam.incoming(np.take(x, self.layout.head, axis=0))
 
     def per_mass(self, x: Agents) -> Agents:
         """Divide each row of x by its agent's mass in place, and return x. Without `masses`, x stays as it is."""
@@ -105,11 +109,9 @@ class LocalOperations(Turns):
         if isinstance(x, ArcReferences):
             x = ArcEstimates(x.rows.take(self.heard_slots, axis=0))
         if isinstance(x, ArcEstimates):
-            apart = x.rows.take(self.reverse, axis=0)
-            np.subtract(x.rows[: self.m], apart, out=apart)
-            if weights is not None:
-                apart *= weights[:, None]
-            return self.total(apart)
+            return self._combined(x.rows, None, self.reverse, weights)
+        if self.has_hooks_on_arrival:
+            return self._combined(x, self.tail, self.layout.head, weights)
         on, empty = kernels.of(x)
         if on is None:
             apart = self.spread(x) - self.heads(x)
@@ -117,3 +119,19 @@ class LocalOperations(Turns):
         out: Array = empty((self.n, x.shape[1]), x.dtype)
         on.disagreement(x if x.flags.c_contiguous else x.copy(), self.ptr, self.head, weights, out)
         return out
+
+    @property
+    def has_hooks_on_arrival(self) -> bool:
+        return self.seam is not None and self.seam.has("incoming", "combine")
+
+    def _combined(self, x: Array, own: Array | None, other: Array, weights: Array | None) -> Agents:
+        """Sum the differences of two rows of x for each arc. Without `own`, the arcs have the first rows of x."""
+        heard = x.take(other, axis=0)
+        if self.seam is not None:
+            heard = self.seam.incoming(heard)
+        apart = blend(-1.0, heard, 0.0, heard, 1.0, x[: self.m] if own is None else x, own, out=heard)
+        if self.seam is not None and self.seam.has("combine"):
+            return self.seam.combine(apart, weights)
+        if weights is not None:
+            apart *= weights[:, None]
+        return self.total(apart)

@@ -37,13 +37,13 @@ class Traffic(Encoding):
     def uncounted(self) -> Iterator[None]:
         """Let the messages of this block count as overhead of the metrics, and not as traffic of the method."""
         counters = self.wire_bytes, self.ideal_bits, self.vectors, self.sent, self._clipped, self.down_bytes
-        others = self.begun, self._round, self.meter, self.tally, self._is_counting
-        self.meter, self.tally, self._is_counting = None, None, False
+        others = self.begun, self._round, self.meter, self.tally, self.seam, self._is_counting
+        self.meter, self.tally, self.seam, self._is_counting = None, None, None, False
         try:
             yield
         finally:
             self.count_from(*counters)
-            self.begun, self._round, self.meter, self.tally, self._is_counting = others
+            self.begun, self._round, self.meter, self.tally, self.seam, self._is_counting = others
 
     @property
     def saturated(self) -> int:

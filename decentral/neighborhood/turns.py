@@ -14,6 +14,7 @@ from decentral.graph.weights import MixingMatrix
 from decentral.kernels.devices import Device
 from decentral.neighborhood.layout import Layout
 from decentral.neighborhood.meter import Meter
+from decentral.neighborhood.seam import HiddenHeads, Seam
 from decentral.neighborhood.unreliable import Unreliable, failures, on_working_edges, unchanged
 from decentral.state import Agents, Arcs, Array
 
@@ -33,6 +34,9 @@ class Turns(Layout):
     """Whether agents rest while the method's state has known rows or arcs. The layout then keeps its shape."""
     meter: Meter | None = None
     """It counts the traffic of each arc, if lost messages are sent again or the modelled time needs it."""
+    seam: Seam | None = None
+    """It is set during a round of a run with interventions."""
+    head: Any = HiddenHeads()
     defers = False
     """Whether `later` defers its work. `decentral.rounds` sets it during a round of a method that `overlaps`."""
     _round = -1  # This is the round of the last exchange or mean.

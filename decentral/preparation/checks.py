@@ -153,6 +153,8 @@ def with_needed_form(e: Experiment, method: Any, graph: Graph) -> Any:
     """Return the form of a method that it declares for failing edges, if the run has any."""
     if graph.changes is not None:
         return method.for_failing_edges(f"on {graph.name}, which changes from round to round,", "", e.published)
+    if e.network.changes_arrivals:
+        return method.for_failing_edges(f"with {e.network.intervening_key}", "", e.published)
     if e.network.delivers_all(method):
         return method
     remedy = ", or set network.retransmit = true"

@@ -82,7 +82,12 @@ def _why_not(e: Experiment, setup: Setup) -> str:
         return f'it needs the estimator "full", "saga" or "svrg", and the run has "{estimator.name}"'
     if not e.schedule.is_constant or e.method_keys.has_decay:
         return "it needs a constant step size"
-    if not e.network.is_reliable or e.transport.patience or setup.graph.changes is not None:
+    if (
+        not e.network.is_reliable
+        or e.network.intervening_key
+        or e.transport.patience
+        or setup.graph.changes is not None
+    ):
         return "it needs a static graph on which every message arrives"
     compressor = compressor_of(e.method()[0])
     is_unbiased = compressor.name != "auto" and compressor.relative and compressor.omega(problem.d) is not None

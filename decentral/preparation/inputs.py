@@ -88,6 +88,7 @@ def references(e: Experiment) -> dict[str, str]:
     """Return the user's functions and classes that the configuration names, by their keys."""
     found = {}
     pending: dict[str, Any] = {"algorithm": e.algorithm, "problem": e.problem, "data.name": e.data_keys.name}
+    pending["network.intervention"] = e.network.intervention
     pending["record.metrics"] = dict(enumerate(e.record.metrics))
     topology = e.graph.topology
     pending["graph.topology"] = topology if ":" in topology else ":".join(topology.rsplit(".", 1))

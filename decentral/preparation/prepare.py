@@ -44,6 +44,7 @@ from decentral.preparation import (
     communication,
     extrapolation,
     inputs,
+    interventions,
     objective,
     preconditioning,
     same_code,
@@ -280,7 +281,8 @@ def load_problem(
         for warning in warnings:  # F* and the search may take long on such features.
             log.warning(warning)
         f_star = None
-        if with_optimum and _needs_f_star(e, problem):
+        needs_f_star = with_optimum and _needs_f_star(e, problem)
+        if needs_f_star and not e.network.attackers:
             f_star = cache.once("f_star", lambda: _f_star(e, local.data, solved, hood, constants["mu"]))
         _drop_unfit_data(cache, e, local.data)
 
@@ -310,8 +312,10 @@ def load_problem(
             placement=hood.placement,
             f_star=f_star,
             schedule=schedule,
+            interventions=e.network.delays(),
         )
         extrapolation.check(e, setup)
+        setup = _with_honest_part(e, run, setup, ranks, constants["mu"] if needs_f_star else None)
         facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
         warnings = list(dict.fromkeys(warnings + logged))
         return Loaded(run, e, weighting, ranks, setup, facts, sizes, cache, with_optimum, warnings)
@@ -355,6 +359,8 @@ def complete(
         setup = resolve(unresolved, checkpoint, formulas, restart, history)
         if saves_time and (values := extrapolation.shorter_round(e, setup, loaded.sizes, restart)):
             setup = resolve(_with_given(unresolved, values), checkpoint, formulas, restart, history)
+        setup = setup.amended(interventions=e.network.interventions(), attackers=tuple(e.network.attackers))
+        interventions.try_hooks(setup.amended(schedule=None))
         setup = setup.amended(extrapolate_every=extrapolation.block(e, setup, loaded.sizes, restart))
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
@@ -366,7 +372,7 @@ def complete(
         if e.epochs:
             warnings += epochs.coverage_warnings(e, setup, loaded.sizes.tolist())
         if loaded.with_optimum and "distance_sq" in e.metrics:
-            x_star, doubts = _minimizer(setup, loaded.cache, loaded.facts)
+            x_star, doubts = _minimizer(setup.measured, Cache() if setup.attackers else loaded.cache, loaded.facts)
             setup = setup.amended(x_star=x_star)
             warnings += doubts
     if setup.hood.device is not None:
@@ -376,6 +382,15 @@ def complete(
     for warning in warnings:
         log.warning(warning)
     return setup.amended(warnings=loaded.warnings + warnings)
+
+
+def _with_honest_part(e: Experiment, run: NamedRun, setup: Setup, ranks: Ranks, mu: float | None) -> Setup:
+    """Add the honest agents of a run with attackers, and their F* if the strong convexity `mu` is given. COLLECTIVE."""
+    honest = interventions.honest_part(e, run, setup, ranks)
+    if honest is None:
+        return setup
+    f_star = None if mu is None else _f_star(e, None, honest.problem, honest.hood, mu)
+    return setup.amended(honest=honest, f_star=f_star)
 
 
 def _with_given(searches: Searches, values: dict[str, Any]) -> Searches:
@@ -409,6 +424,7 @@ def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
     checks.check_graph(e, method, graph)
     checks.check_network(e, method)
     checks.tell_lost_abilities(e, method)
+    interventions.check(e, method, estimator)
     epochs.check_order(method, estimator)
     checks.check_batches(e, estimator)
     checks.check_sample_weights(e)
@@ -445,7 +461,7 @@ def _search_results(e: Experiment, method: Any, cache: Cache, searches: dict[str
     has_own_code = any(key.startswith("algorithm") for key in inputs.references(e))
     if not has_own_code:  # It may have changed since the last run.
         results = cache.setdefault("searches", searches)
-    if not e.network.delivers_all(method):  # The cache is shared by runs on other networks.
+    if not e.network.delivers_all(method) or e.network.delays():  # The cache is shared by runs on other networks.
         results = results.setdefault(repr(e.network), {})
     return results
 

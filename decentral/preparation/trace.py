@@ -22,6 +22,8 @@ FEW_AGENTS = 128
 
 def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     """Return the metrics of an attempt."""
+    traffic = setup.hood
+    setup = setup.measured
     last_round = setup.first + setup.resolved.rounds
     evaluated = setup.evaluated_problem
     if setup.data:
@@ -45,6 +47,7 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
         ),
         checks.columns(e, setup.problem, setup.data),
         evaluator=evaluator,
+        traffic=traffic,
         maximized=e.kind.maximized(setup.problem),
         keeps_mean=bool(e.record.best),
         prices=Prices(e.time.t_g, e.time.t_c, e.time.t_server, cohort_rounds_of(setup.method)),

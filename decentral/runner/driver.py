@@ -326,14 +326,14 @@ class Driver:
         judge.ledger.overhead.sent[SETUP] += self.overhead.sent[SETUP]
         self.overhead = Overhead({})
         sinks = [] if self.folder is None else [self.folder, self.user_log]
-        result = train(judge.setup, judge, sinks, self.watch, self.interrupts, on_begin=self._note_attempt)
+        result = train(judge.ledger.setup, judge, sinks, self.watch, self.interrupts, on_begin=self._note_attempt)
         self._has_warned = judge.has_warned
         ended: Outcome | Result | Ending = result.ending
         if self.folder is None:
             self._means[self.restart] = result.mean
         if result.ending.reason is not Reason.AGENTS_LOST and not result.restarts:
             ended = self._with_best_mean(result) if self.folder is None else self.folder.outcome(result)
-        judge.setup.close()
+        judge.ledger.setup.close()
         return ended
 
     def _note_attempt(self, attempt: Attempt) -> None:
@@ -418,7 +418,7 @@ class Driver:
             self.folder.open(ledger)
         self.ledger = ledger
         self.user_log.continue_from(start)
-        return Judge(setup, ledger, self._has_warned, self.is_fit)
+        return Judge(setup.measured, ledger, self._has_warned, self.is_fit)
 
     def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""

@@ -39,7 +39,9 @@ def latest_models(folder: Path, record: RunRecord) -> Models:
         rows = partial(final_rows, folder / "final.npz")
         if record.final == "mean":
             return Models([], rows)
-        return Models(record.remaining_agents, rows, [holding.samples for holding in record.holdings])
+        honest = [row for row, agent in enumerate(record.remaining_agents) if agent not in record.attackers]
+        samples = [holding.samples for row, holding in enumerate(record.holdings) if row in honest]
+        return Models([record.remaining_agents[row] for row in honest], rows, samples)
     elsewhere = ""
     for path in checkpoints(folder):
         try:
@@ -57,12 +59,12 @@ def latest_models(folder: Path, record: RunRecord) -> Models:
         except ConfigError as error:
             log.warning(str(error))
             continue
+        here = [row for row in here if row not in record.attackers]  # Such a run has lost no agents.
         if not here:
             continue
-        agents = agents_of(checkpoint, record)
+        agents = np.array(agents_of(checkpoint, record))[here].tolist()
         notice = f"{folder} has no final model ({record.status}): these are the weights of round {checkpoint.round}"
         if elsewhere:
-            agents = [agents[row] for row in here]
             notice += f", from the agents {agents} of {len(checkpoint.sizes)}. This disk lacks {elsewhere}"
         log.warning(notice)
         return Models(agents, partial(_checkpoint_rows, checkpoint, here), checkpoint.sizes[here].tolist())

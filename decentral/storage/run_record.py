@@ -267,6 +267,7 @@ class RunRecord(JsonObject):
     variant: str = ""  # its departures from the paper
     compressor_reading: str = ""  # the name of a compressor that is reconstructed
     retransmits: bool = optional(False)
+    attackers: Sequence[int] = optional(())  # the agents that the metrics and final.npz leave out
     freedoms: Sequence[str] | None = None  # which of local steps, momentum and over-relaxation it used
     open_freedoms: Sequence[str] | None = None  # which of them the search could choose
     exact: bool | None = None  # whether it converges to the optimum; None if that is unknown

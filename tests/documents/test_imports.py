@@ -31,7 +31,7 @@ HOMES = {
 
 LAYERS = {
     "base": "errors logs host launcher text_files roles registry releases _version",
-    "core": "kernels state random transport graph compressors neighborhood problems estimators algorithms loop",
+    "core": "kernels state random transport graph compressors interventions neighborhood problems estimators algorithms loop",
     "configuration": "data storage kinds metrics networks experiment timing",
     "runs": "autotune self_check preparation runner",
     "applications": "report testing study linear_model torch integrations cli __main__",

@@ -1,9 +1,4 @@
-"""Methods on drawn changing graphs, with lost messages and sleeping agents. DECENTRAL_GRAPHS=COUNT draws more."""
-
-import json
-import os
-from dataclasses import dataclass
-from itertools import combinations
+"""Methods on drawn changing graphs, with lost messages and sleeping agents."""
 
 import numpy as np
 import pytest
@@ -16,127 +11,24 @@ from decentral.experiment import memory
 from decentral.neighborhood.ranks import Ranks
 from decentral.testing.components import ContractError
 from tests.all_cases import covering
-from tests.support import arc_loop
-
-ROUNDS = 14
-SEEDS = range(int(os.environ.get("DECENTRAL_GRAPHS", "4")))
-NETWORKS = [
-    {},
-    {"sleep": 0.3},
-    {"loss": 0.3, "retransmit": False},
-    {"loss": 0.2, "burst": 2, "sleep": 0.2, "retransmit": False},
-]
-TOP_TWO = {"compressor": {"name": "top-k", "k": 2}}
-MIXING = {"step_size": 0.1, "mixing_step": 0.6}
-ADMM = {"step_size": 0.1, "dual_step": 0.02, "relaxation": 0.6, "local_steps": 2}
-
-
-class OwnRound(LEAD):
-    def round(self, s, k, hood, oracle):
-        return super().round(s, k, hood, oracle)
-
-
-METHODS = {
-    "lead": MIXING | {"reference_step": 0.7},
-    "cedas": MIXING | {"reference_step": 0.7},
-    "cold": MIXING,
-    "choco-sgd": MIXING,
-    "nids": MIXING,
-    "exact-diffusion": MIXING,
-    OwnRound: MIXING | {"reference_step": 0.7},
-    "lt-admm": ADMM,
-    "lt-admm-cc": ADMM | {"reference_step": 0.7},
-}
-UNCOMPRESSED = "nids", "exact-diffusion", "lt-admm"
-
-
-@dataclass
-class Drawn:
-    """Sites of five columns, and a list of rounds whose edges form a connected graph."""
-
-    sites: list
-    edges: list
-    network: dict
-    seed: int
-
-    @classmethod
-    def of(cls, seed):
-        rng = np.random.default_rng(seed)
-        agents, period = int(rng.integers(4, 9)), int(rng.integers(2, 6))
-        edges = [{pair for pair in combinations(range(agents), 2) if rng.random() < 0.15} for _ in range(period)]
-        for i in range(1, agents):
-            edges[rng.integers(period)].add((int(rng.integers(i)), i))
-        edges.insert(int(rng.integers(period)), set())
-        weighted = [[[i, j, rng.uniform(0.3, 1) / agents] for i, j in sorted(pairs)] for pairs in edges]
-        sites = [(rng.normal(size=(6, 5)), rng.normal(size=6)) for _ in range(agents)]
-        return cls(sites, weighted, NETWORKS[seed % len(NETWORKS)], seed)
-
-    def configured(self, name, folder, compressor, /, **keys):
-        path = folder / "rounds.json"
-        path.write_text(json.dumps(self.edges))
-        method = {"name": name, "estimator": "full"} | METHODS[name] | ({} if name in UNCOMPRESSED else compressor)
-        problem = {"name": "least-squares", "l2": 0.0, "precondition": False}
-        X, y = map(np.concatenate, zip(*self.sites, strict=True))
-        data = X, y, np.repeat(np.arange(len(self.sites)), 6)
-        keys |= {"graph": str(path), "data": data, "network": self.network, "seed": self.seed}
-        return decentral.configure(algorithm=method, problem=problem, **{"out": str(folder)} | keys)
-
-    def rounds(self, setup):
-        """Return the listed rounds, with the failures that the run has drawn."""
-        arcs = list(zip(setup.graph.tail.tolist(), setup.graph.head.tolist(), strict=True))
-        rounds = []
-        for k in range(ROUNDS):
-            weights = {arc: w for i, j, w in self.edges[k % len(self.edges)] for arc in ((i, j), (j, i))}
-            rounds.append(arc_loop.Round(weights, [True] * len(self.sites), set()))
-            if self.network:
-                rounds[k].awake = setup.weights.awake(self.seed, k)
-                rounds[k].lost = {arcs[a] for a in np.flatnonzero(setup.weights.lost(self.seed, k))}
-        return rounds
+from tests.support.drawn_graphs import ADMM, METHODS, ROUNDS, SEEDS, Drawn
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", METHODS)
 def test_the_iterates_are_those_of_a_loop_over_agents_and_arcs(name, seed, tmp_path):
-    drawn = Drawn.of(seed)
-    setup = decentral.setup(drawn.configured(name, tmp_path, TOP_TWO, rounds=ROUNDS), ranks=Ranks(), optimum=False)
-    *_, (_, state) = decentral.rounds(setup, ROUNDS)
-    rounds = drawn.rounds(setup)
-    compress = np.copy if name in UNCOMPRESSED else arc_loop.largest_two
-    if "dual_step" in METHODS[name]:
-        every_arc = {arc for now in rounds for arc in now.weights}
-        expected = arc_loop.admm(drawn.sites, rounds, every_arc, compress, **METHODS[name])
-    else:
-        expected = arc_loop.gossip(name, drawn.sites, rounds, compress, **METHODS[name])
-    np.testing.assert_allclose(state.x, expected, atol=1e-12)
-
-
-def resumes_with_the_same_bits(name, seed, folder, ranks):
-    """Run half of the rounds in one process and the others on the ranks, and compare with one process."""
-
-    def run(rounds, label, on, resume=False):
-        keys = {"rounds": rounds, "name": label, "out": str(shared)}
-        e = Drawn.of(seed).configured(name, folder, {"compressor": "quantize:4"}, **keys)
-        return decentral.run(e, resume=resume, ranks=on)
-
-    shared = ranks.share(lambda: str(folder))
-    if ranks.rank == 0:
-        run(ROUNDS // 2, "resumed", Ranks())
-    resumed = run(ROUNDS, "resumed", ranks, resume=True)
-    if ranks.rank == 0:
-        straight = run(ROUNDS, "straight", Ranks())
-        np.testing.assert_array_equal(resumed.x, straight.x)
-        assert resumed.row["wire_bytes"] == straight.row["wire_bytes"]
+    Drawn.of(seed).compare(name, tmp_path)
 
 
 @pytest.mark.parametrize(("name", "seed"), covering(METHODS, SEEDS))
 def test_a_resumed_run_has_the_same_bits(name, seed, tmp_path):
-    resumes_with_the_same_bits(name, seed, tmp_path, Ranks())
+    Drawn.of(seed).resumes_with_the_same_bits(name, tmp_path, Ranks())
 
 
 @pytest.mark.mpi
 @pytest.mark.parametrize(("name", "seed"), covering(METHODS, SEEDS[::-1]))
 def test_ranks_have_the_same_bits(name, seed, tmp_path):
-    resumes_with_the_same_bits(name, seed, tmp_path, Ranks.start())
+    Drawn.of(seed).resumes_with_the_same_bits(name, tmp_path, Ranks.start())
 
 
 def job(algorithm, graph="one-peer:8", **keys):

@@ -14,8 +14,24 @@ from tests.support.watching import run_or_stop
 
 HELPER = "SCALE = 1.5\n"
 JOB = """
+from dataclasses import dataclass
 import numpy as np
 import helper
+from decentral.interventions import Intervention
+from decentral.state import Agents
+
+@dataclass
+class Last:
+    gradient: Agents
+
+@dataclass
+class Smoothed(Intervention):
+    def init(self, x, hood):
+        return Last(np.zeros_like(x))
+
+    def gradient(self, g, at):
+        at.state.gradient[at.rows] = (at.state.gradient[at.rows] + g) / 2
+        return at.state.gradient[at.rows]
 
 def data():
     random = np.random.default_rng(0)
@@ -129,6 +145,10 @@ EDITS = {
     **each("network.burst", 2.0, loss=0.2),
     **each("network.sleep", 0.2, None),
     **each("network.retransmit", True, loss=0.2),
+    **each("network.delay", 2, [0, 3], None),
+    **each("network.noise", 1e-3, None),
+    **each("network.intervention", "job.py:Smoothed", None),
+    **each("network.attackers", [1], None),
     **each("time.t_g", 0.5),
     **each("time.t_c", 0.0),
     **each("time.t_server", 2.0),

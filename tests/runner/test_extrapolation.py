@@ -13,7 +13,7 @@ from decentral.errors import ConfigError
 from decentral.experiment import memory
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import read_runs
-from decentral.state import Agents, nbytes, rows
+from decentral.state import Agents, nbytes, rows, with_field
 from tests.cases import hood_of
 from tests.runner.histories import Mishap, Observer
 
@@ -214,7 +214,7 @@ class Point:
 def after_blocks(*changes):
     """Return x at the end of the last block and after its extrapolation, if the blocks change x by these numbers."""
     hood, state = hood_of(nx.path_graph(2)), Point(np.zeros((2, 1)))
-    state = extrapolation.with_history(state, extrapolation.empty_history(state))
+    state = with_field(state, "extrapolation", extrapolation.empty_history(state))
     for done, change in enumerate(changes, start=2):
         state.x += change
         reached = state.x[0, 0]

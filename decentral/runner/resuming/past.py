@@ -132,7 +132,7 @@ def take_over(record: RecordTable, setup: Setup, metrics: Metrics, ranks: Ranks,
 
     past.first_row = ranks.share(read)
     if past.changes and past.first_row.get("round") == 0:
-        again = metrics.of_model(metrics.shared.mean_model(setup.start))
+        again = metrics.of_model(metrics.shared.mean_model(setup.of_honest(setup.start)))
         past.first_row = past.first_row | {name: again[name] for name in again if name in past.first_row}
     if start.has_just_changed and record.best:
         _evaluate_best_again(past, start, metrics, ranks)

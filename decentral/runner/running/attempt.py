@@ -243,7 +243,7 @@ class Attempt:
     def _models_for_row(self) -> Array:
         """Return the models on the side on which the metrics evaluate them."""
         if not self.metrics.objective.uses_device:
-            return self.hood.take(self.state.x)
+            return self.setup.of_honest(self.hood.take(self.state.x))
         if not self.metrics.reads_only_models:
             self.hood.fetch()
         return self.state.x  # type: ignore[no-any-return]
@@ -345,7 +345,7 @@ class Attempt:
             self._sent_by_this = Sent(hood.wire_bytes, hood.ideal_bits)
         x = self._models_for_row()
         if self.k == 0 and getattr(self.setup.method, "warm_start", False):
-            x = beside(self.setup.start, x)  # The curves of all methods begin at x0.
+            x = beside(self.setup.of_honest(self.setup.start), x)  # The curves of all methods begin at x0.
         if self._takes_snapshot(self.k):
             self._take_row(x)
         return x
@@ -366,7 +366,7 @@ class Attempt:
     def _take_row(self, x: Array) -> None:
         self._work.count(self._prices.gradient)
         with self._counting("metrics"):
-            self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
+            self.metrics.take(self.k, x, self.setup.of_honest(self.setup.oracle.evaluations), self.seconds, self.state)
         if self.clock:
             self._times[self.k] = self.clock.now
 
@@ -560,7 +560,7 @@ class Attempt:
             return ending
         if self._is_last_state_wanted(ending):
             self._save(keep=1)
-        self.x = self.state.x
+        self.x = self.setup.of_honest(self.state.x)
         if self.metrics.shared.last_cycle is not None:
             self.x = self.metrics.snapshots.final_models(-1)
         elif self.metrics.shared.travel is Travel.COMMON:

@@ -39,6 +39,8 @@ def first_record(ledger: Ledger, hosts: list[str]) -> RunRecord:
     record = provenance(ledger.settings, setup, ledger.ranks, hosts)
     record.lost = ledger.start.lost if ledger.start else []
     record.attempts = ledger.attempts
+    if setup.attackers:
+        record.attackers = sorted(set(setup.attackers))
     record.retransmits = bool(e.network.retransmits(setup.method))
     record.cost.per_agent = bool(e.time.is_per_agent)
     if e.time.has_links:

@@ -63,7 +63,7 @@ class Result:
 
 def add_models(result: Result, ledger: Ledger, x: Array | None, needs_mean: bool) -> None:
     """Bring the final models x (n, d) to rank 0, if the attempt has any. They may be on the device. COLLECTIVE."""
-    setup = ledger.setup
+    setup = ledger.setup.measured
     keeps_only_mean = ledger.settings.record.final == "mean"
     if x is not None and (keeps_only_mean or needs_mean):
         result.mean = in_original_coordinates(ledger.metrics.shared.final_mean(x, result.ending.round), setup)
@@ -98,11 +98,11 @@ def add_totals(result: Result, ledger: Ledger, x: Array | None, k: int, seconds:
     setup, hood = ledger.setup, ledger.setup.hood
     model_norm = None
     if x is not None and result.status == "target":
-        model_norm = final.norm_of_mean(x, hood)
+        model_norm = final.norm_of_mean(x, setup.measured.hood)
     if x is not None and result.status in DONE:
         ledger.warnings += _warn_of_other_mean(x, ledger)
         if not (ledger.has_accurate_coefficients or ledger.overtime):
-            ledger.warnings += coefficient_error.warnings(ledger.settings, setup, x)
+            ledger.warnings += coefficient_error.warnings(ledger.settings, setup.measured, x)
     gradients = hood.collect("agents", setup.oracle.evaluations)
     traffic = ledger.traffic()
     if gradients is None:  # on all ranks but the first
@@ -134,7 +134,7 @@ def in_original_coordinates(models: Array, setup: Setup) -> Array:
 
 def _gathered(rows: Array, ledger: Ledger) -> Array | npz.Stream | None:
     """Return `final.gathered` of these rows, and count its bytes. COLLECTIVE."""
-    hood = ledger.setup.hood
+    hood = ledger.setup.measured.hood
     if hood.ranks > 1 and ledger.setup.method.common and hood._is_common(rows):
         return final.repeated(hood.take(rows[:1]), hood)
     whole = final.gathered(rows, hood, ledger.ranks.comm)
@@ -150,6 +150,8 @@ def _warn_of_other_mean(x: Array, ledger: Ledger) -> list[str]:
     """
     setup, hood = ledger.setup, ledger.setup.hood
     if ledger.settings.problem_keys.name != "consensus" or (ledger.settings.gone and not setup.first):
+        return []
+    if setup.interventions or setup.attackers:  # The method is not the cause.
         return []
     start = np.asarray(setup.start[:, :8], np.float64)
     moved = hood.sum((hood.take(x[:, :8]) - start).sum(axis=0)) / hood.graph.n_agents

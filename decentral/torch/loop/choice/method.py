@@ -93,9 +93,9 @@ def _refuse_unsupported(choice: Choice) -> None:
         raise ConfigError('join does not support compressor "auto": name a compressor, e.g. compressor="quantize"')
     if e.factors:
         raise ConfigError("algorithm.factors is for decentral.run: with join, give the values themselves")
-    if e.network.burst or not e.network.is_reliable:
+    if e.network.burst or not e.network.is_reliable or e.network.intervening_key:
         raise ConfigError(
-            "[network] simulates lost messages and sleeping agents in decentral.run, and join trains on the real "
+            "[network] simulates lost, late and false messages in decentral.run, and join trains on the real "
             'network: leave it out. For ranks that are slow or fail, give patience or on_loss="continue"'
         )
     if e.time.is_per_agent:
