@@ -78,6 +78,25 @@ def hub_rounds() -> str:
     return markdown(["method", *graphs], rows)
 
 
+# --- changing graphs ---------------------------------------------------------------------------------------------------------
+
+
+def changing_table(name: str, unit: float = 1) -> str:
+    """A row for each method, and a column for each graph."""
+    found = sorted(study("topology/changing.toml"), key=lambda run: run.fact("graph", "agents"))
+    graphs = list(by(found, lambda run: run.fact("graph", "name")))
+    rows = []
+    for same in by(found, lambda run: (local_steps(run), run.fact("label"))).values():
+        on_graph = by(same, lambda run: run.fact("graph", "name"))
+        cells = [f"{median(costs(on_graph[graph], name)) / unit:,.0f}".replace("inf", "–") for graph in graphs]
+        rows.append([same[0].fact("label"), local_steps(same[0]), *cells])
+    return markdown(["method", "gradients per round", *graphs], rows)
+
+
+def changing_rounds() -> str:
+    return changing_table("rounds")
+
+
 # --- RelaySGD ----------------------------------------------------------------------------------------------------------------
 
 SIZES = (6, 12, 24, 48, 96)

@@ -2,8 +2,10 @@
 
 from collections.abc import Callable
 
+import numpy as np
+
 from decentral.report import Run
-from results.build import band, by, cost, markdown, runs
+from results.build import band, by, cost, costs, markdown, median, runs
 
 NETWORKS = {(0, 0, 0): "reliable", (0.5, 0, 0): "loss 0.5", (0.5, 5, 0): "loss 0.5, burst 5", (0, 0, 0.5): "sleep 0.5"}
 LOSSY = {(0, 0): "reliable", (0.2, 0): "loss 0.2", (0.5, 0): "loss 0.5", (0.2, 5): "loss 0.2, burst 5"}
@@ -66,3 +68,51 @@ def kilobytes() -> str:
 
 def gradients() -> str:
     return table("1,000 gradients per agent", lambda same: cost(same, "gradients", unit=1000))
+
+
+DELAYS = {"delay 1": (1, 1), "delay 4": (4, 4), "delay 0 to 4": (0, 4)}
+
+
+def disturbance_of(run: Run) -> str:
+    delay, noise, loss = (run.settings.get(f"network.{key}") for key in ("delay", "noise", "loss"))
+    if delay:
+        return f"delay {delay}" if isinstance(delay, int) else f"delay {delay[0]} to {delay[1]}"
+    if noise:
+        return f"noise {noise:g}"
+    return f"loss {loss:g}" if loss else "undisturbed"
+
+
+def disturbed() -> dict[str, dict[str, list[Run]]]:
+    """The runs of each method on each network."""
+    methods = by(runs("unreliable/late-and-noisy.toml"), lambda run: run.fact("label"))
+    return {method: by(found, disturbance_of) for method, found in methods.items()}
+
+
+def disturbed_errors() -> str:
+    methods = disturbed()
+    rows = []
+    for method, networks in methods.items():
+        last_errors = ([run.trace["grad_norm_sq_worst"][-1] for run in same] for same in networks.values())
+        rows.append([method, *(f"{median(errors):.0e}" for errors in last_errors)])
+    return markdown(["last error", *methods["LEAD"]], rows)
+
+
+def rounds_with_waiting(rounds: int, least: int, most: int, seed: int) -> int:
+    """The time of so many rounds on the ring, if each agent waits for the messages of both neighbors."""
+    random = np.random.default_rng(seed)
+    done = np.zeros(10, int)
+    for _ in range(rounds):
+        arrivals = [np.roll(done, side) + random.integers(least, most + 1, len(done)) for side in (1, -1)]
+        done = np.maximum.reduce([done, *arrivals]) + 1
+    return int(done.max())
+
+
+def disturbed_rounds() -> str:
+    methods = disturbed()
+    rows = []
+    for method, networks in methods.items():
+        rows.append([method, *(cost(networks[name]) for name in ("undisturbed", *DELAYS, "loss 0.3"))])
+        plain = list(enumerate(map(int, costs(networks["undisturbed"]))))
+        waits = [[rounds_with_waiting(rounds, *delay, seed) for seed, rounds in plain] for delay in DELAYS.values()]
+        rows.append(["&emsp;*waiting*", "", *(band(times, ",.0f") for times in waits), ""])
+    return markdown(["rounds", "undisturbed", *DELAYS, "loss 0.3"], rows)
