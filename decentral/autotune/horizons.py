@@ -118,7 +118,8 @@ def _improved(scorer: CompleteRuns, starts: Sequence[Values], is_last: bool = Fa
     """Move on from the best of the starts. If they all diverge, step back from the last, and then try longer steps."""
     start = _best_of(scorer, starts)
     if start is None:  # A given value may need a smaller one of another key.
-        lowered = product((starts[0], starts[-1]), scorer.space.fields, (4, 16))
+        divisors = (4, 16, 64, 256) if scorer.trials.interventions else (4, 16)  # Late messages need slow mixing.
+        lowered = product((starts[0], starts[-1]), scorer.space.fields, divisors)
         start = _best_of(scorer, [{**point, key: point[key] / divisor} for point, key, divisor in lowered])
     points: Iterable[Values]
     if start is None:  # Under strong compression, only the gradient steps may damp the errors.

@@ -21,7 +21,7 @@ from decentral.autotune.method import Method, method_of
 from decentral.autotune.space import open_keys
 from decentral.errors import counted
 from decentral.estimators import LOCAL
-from decentral.experiment.error_floor import floor_follows_step
+from decentral.experiment.error_floor import floor_follows_step, has_bias_of_delay
 from decentral.kinds import kind_of
 from decentral.loop import Setup
 from decentral.problems.consensus import Consensus
@@ -176,7 +176,7 @@ def _by_complete_runs(setup: Setup, facts: Facts, target: Mapping[str, float], k
         return Plan(why_held)
     if is_sgd and not strong:
         plan = replace(plan, keys=(STEP, *open_ranges(method)))
-    if floor_follows_step(setup):
+    if floor_follows_step(setup) or has_bias_of_delay(setup):
         return replace(plan, rounds=setup.rounds or UNLIMITED)
     return plan
 

@@ -24,7 +24,7 @@ def floor_reason(setup: Setup) -> str | None:
         floors.SNAPSHOT_FLOOR: _has_random_full_gradients(setup) and floors.MINIBATCH_FLOOR not in causes,
         floors.COMPRESSION_FLOOR: not compressor_of(method).relative and not method.scales_messages,
         floors.NOISE_FLOOR: Noise in kinds,
-        floors.DELAY_FLOOR: Delay in kinds and not is_asynchronous(method),
+        floors.DELAY_FLOOR: has_bias_of_delay(setup),
         floors.INTERVENTION_FLOOR: bool(kinds - {Noise, Delay} or setup.attackers),
     }
     return floors.in_words([*causes, *filter(applies.get, applies)])
@@ -42,6 +42,11 @@ def floor_of_method(e: Experiment) -> str | None:
 def floor_follows_step(setup: Setup) -> bool:
     """Whether a shorter step may lower the floor, so that a search must weigh it against the speed."""
     return bool(setup.method.floor) or setup.oracle.estimator.name == "sgd"
+
+
+def has_bias_of_delay(setup: Setup) -> bool:
+    """Whether late messages move the fixed point. Its distance depends on the step sizes, which a search must still find."""
+    return any(isinstance(one, Delay) for one in setup.interventions) and not is_asynchronous(setup.method)
 
 
 def _has_random_full_gradients(setup: Setup) -> bool:

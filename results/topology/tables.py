@@ -81,20 +81,20 @@ def hub_rounds() -> str:
 # --- changing graphs ---------------------------------------------------------------------------------------------------------
 
 
-def changing_table(name: str, unit: float = 1) -> str:
+def changing_rounds() -> str:
     """A row for each method, and a column for each graph."""
-    found = sorted(study("topology/changing.toml"), key=lambda run: run.fact("graph", "agents"))
-    graphs = list(by(found, lambda run: run.fact("graph", "name")))
+
+    def graph_of(run: Run) -> str:
+        return f"{run.settings['graph.topology']}:{run.fact('graph', 'agents')}"
+
+    found = study("topology/changing.toml")
+    graphs = [f"{family}:{agents}" for agents in (16, 64) for family in ("ring", "one-peer", "matchings")]
     rows = []
     for same in by(found, lambda run: (local_steps(run), run.fact("label"))).values():
-        on_graph = by(same, lambda run: run.fact("graph", "name"))
-        cells = [f"{median(costs(on_graph[graph], name)) / unit:,.0f}".replace("inf", "–") for graph in graphs]
+        on_graph = by(same, graph_of)
+        cells = [f"{median(costs(on_graph[graph])):,.0f}".replace("inf", "–") for graph in graphs]
         rows.append([same[0].fact("label"), local_steps(same[0]), *cells])
     return markdown(["method", "gradients per round", *graphs], rows)
-
-
-def changing_rounds() -> str:
-    return changing_table("rounds")
 
 
 # --- RelaySGD ----------------------------------------------------------------------------------------------------------------
