@@ -67,7 +67,7 @@ class LocalOperations(Turns):
     def heads(self, x: Known) -> Arcs:
         """Return x_j for each local arc i→j, shape (m, d)."""
         if self.seam is None:
-            return np.take(x, self.layout.head, axis=0)
+            return np.take(x, self.head, axis=0)
         if self.seam.has("combine"):
             self.seam.refuse("combine")
         return self.seam.incoming(np.take(x, self.layout.head, axis=0))

@@ -190,6 +190,8 @@ class HiddenHeads:
     def __get__(self, hood: Any, owner: type | None = None) -> Any:
         if hood is None:
             return self
+        if hood.seam is None:  # A measurement within the round has set the hooks aside.
+            return hood.layout.head
         hood.seam.refuse("incoming", "combine")
 
 

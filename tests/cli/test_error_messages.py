@@ -49,8 +49,8 @@ CASES = [
     (["algorithm.compressor.name=quantize"], "uncompressed", "lt-admm-cc"),
     (["algorithm.name=choco-sgd", "algorithm.compressor.name=quantise"], 'unknown compressor "quantise"', '"quantize"'),
     (["algorithm.name=choco-sgd", "algorithm.compressor.name=quantize", "algorithm.compressor.bits=77"], "bits", "16"),
-    (["graph.topology=base-2", "algorithm.name=lead"], "base-2:6 changes from round to round", '"atc-tracking"'),
-    (["graph.topology=base-2", "algorithm.name=choco-sgd"], "keeps variables of its neighbors", '"d-psgd"'),
+    (["graph.topology=base-2", "algorithm.name=extra"], "base-2:6 changes from round to round", '"atc-tracking"'),
+    (["graph.topology=base-2", "algorithm.name=beer"], "keeps variables of its neighbors", '"d-psgd"'),
     (["x0=randm"], 'x0 = "randm"', '"random"'),
     (["graph.topology=regular", "graph.degree=3"], 'unknown key in [graph] "degree"', "graph.params.degree"),
     (

@@ -139,5 +139,5 @@ def test_only_published_arrays_end_where_their_target_says():
 def test_an_inexact_method_is_not_at_its_target_but_has_its_cost():
     outcome = run(algorithm={"name": "d-psgd", "estimator": "sgd"}, rounds=300, target={"grad_norm_sq": 1e-6})
     assert (outcome.status, outcome.record["cause"]) == ("finished", "inaccurate")
-    assert "choose an exact method" in outcome.record["advice"]["text"]
+    assert "avoid the error floor" in outcome.record["advice"]["text"]
     assert decentral.results(outcome)["rounds"].item() == first_round_at_target(outcome, 1e-6) < 300
