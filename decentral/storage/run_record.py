@@ -167,7 +167,9 @@ class Loss(JsonObject):
     agents: Sequence[int] = ()
     ranks: Sequence[int] = ()
     edges: int = 0  # of the graph before the loss
-    arcs: Sequence[Sequence[int]] | None = optional(None)  # in the first loss, `GraphFacts.arcs` of that graph
+    arcs: Sequence[Sequence[int]] | None = optional(
+        None
+    )  # in the first loss, those edges, unless the graph is a family
 
 
 class AcceptedChange(JsonObject):

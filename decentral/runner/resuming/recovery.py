@@ -17,6 +17,7 @@ from decentral.compressors import Identity
 from decentral.errors import ConfigError, several
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without
+from decentral.experiment.graphs import topologies
 from decentral.graph import Graph
 from decentral.graph.summary import is_listed
 from decentral.state import Array
@@ -113,7 +114,9 @@ class Left(Struct, frozen=True, eq=False):
         own = stays[self.placement == rank]
         went, placement = self.ids[~stays].tolist(), np.searchsorted(stayed, self.placement[stays])
         loss = Loss(round=UNDECIDED, agents=went, ranks=names, edges=self.graph.n_arcs // 2)
-        if not self.lost and is_listed(self.graph):
+        e = self.experiment
+        is_whole_family = topologies.family_of(topologies.parse(e.graph.topology)[0]) and not e.gone
+        if not (self.lost or is_whole_family) and is_listed(self.graph):  # A report could not build it again.
             loss.arcs = self.graph.edges.tolist()
         return replace(
             self, experiment=without(self.experiment, went, placement.tolist()), ids=self.ids[stays], placement=placement,
