@@ -573,7 +573,8 @@ class TorchModule(NeuralProblem):
         )
         self.model.training_mode = self.training_mode
         if self.training_mode:
-            import_torch().set_num_threads(1)  # Rounding depends on the number of threads, and that on the ranks.
+            import_torch()
+            host.set_torch_threads(1)  # Rounding depends on the number of threads, and that on the ranks.
         y = self._y[:3]
         found = checks.probe(self.model, self._X[:3], y, self.classes)
         self._is_plain_mean = found.is_plain_mean

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral import algorithms, kernels, logs
+from decentral import algorithms, host, kernels, logs
 from decentral.algorithms.base import compressor_of
 from decentral.compressors.eden import Eden
 from decentral.data import Dataset, duplicates
@@ -72,7 +72,8 @@ class TaskKind(ModuleKind):
 
     def prepare(self, problem: TaskProblem, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         """Evaluate one batch on the run's device, and collect the sizes of all agents' shares. COLLECTIVE."""
-        import_torch().set_num_threads(_threads(e))
+        import_torch()
+        host.set_torch_threads(_threads(e))
         problem.optimizer_rule = optimizer_rule_of(*e.method())
         common_data = task_agreement.check(problem, ranks)
         problem.digests = dict([common_data.described("the data")]) | problem.digests
