@@ -323,6 +323,8 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         per_arc = f"{row['wire_bytes'] / arcs:,.0f} bytes per arc, " if arcs and not lost else ""
         if lost and not chosen.data_keys.adopts:
             metrics += f", on the data of the {graph.agents} remaining agents"
+        if attackers := outcome.run_record.attackers:
+            metrics += f", for the {graph.agents - len(attackers)} honest agents"
         print(f"          {metrics}")
         spent = f"measured {row['seconds']:.3g} s"
         if outcome.run_record.cost.network:

@@ -1,7 +1,7 @@
 """Messages between neighbors: starting an exchange, and decoding what has arrived."""
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -65,7 +65,7 @@ class Exchange:
         self.wire_bytes = HEADER + sum(m.row_bytes for m in messages)
         self.ideal_bits = sum(m.ideal_bits for m in messages)
 
-    @property
+    @cached_property
     def what(self) -> str:
         """A description of the byte layout of the messages, for use in error messages."""
         return " and ".join(

@@ -4,17 +4,21 @@ from typing import Any
 
 import numpy as np
 
+from decentral import logs
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.autotune.failures import deferring_errors
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL, Full, Oracle
 from decentral.experiment import Experiment
+from decentral.experiment.error_floor import floor_reason
 from decentral.experiment.named_run import NamedRun
 from decentral.graph import Graph, MixingMatrix
 from decentral.interventions.base import hooks_of
 from decentral.loop import Setup, rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.pooled import weights_of
+
+log = logs.Logger(__name__)
 
 
 def check(e: Experiment, method: Any, estimator: Any) -> None:
@@ -43,10 +47,13 @@ def check(e: Experiment, method: Any, estimator: Any) -> None:
 
 
 def try_hooks(setup: Setup) -> None:
-    """Make one round, so that a method that cannot honor a hook is refused before the run. COLLECTIVE."""
-    if setup.interventions:
-        with deferring_errors(setup.hood):
-            list(rounds(setup, setup.first + 1))
+    """Make one round, so that a method that cannot honor a hook is refused before the run. Name any floor. COLLECTIVE."""
+    if not setup.interventions:
+        return
+    with deferring_errors(setup.hood):
+        list(rounds(setup, setup.first + 1))
+    if reason := floor_reason(setup):
+        log.info(f"the run has an error floor: {reason}")
 
 
 def honest_part(e: Experiment, run: NamedRun, setup: Setup, ranks: Ranks) -> Setup | None:

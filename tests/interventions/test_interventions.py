@@ -154,7 +154,9 @@ def test_lt_admm_stays_exact_under_delays(algorithm, network, tmp_path, short_se
     ("algorithm", "network", "cause"), [("lead", {"delay": 1}, "late"), ("lt-admm", {"noise": 1e-3}, "noise")]
 )
 def test_a_floor_is_named_and_no_failure(algorithm, network, cause, tmp_path, short_search):
-    outcome = decentral.run(job(algorithm, network, rounds=400, out=str(tmp_path)))
+    said = []
+    outcome = decentral.run(job(algorithm, network, rounds=400, out=str(tmp_path)), say=said.append)
+    assert f"the run has an error floor: {outcome.record['floor_reason']}" in said
     assert outcome.status == "finished" and cause in outcome.record["floor_reason"]
     assert (
         len(outcome.record["attempts"]) == 1 and 1e-12 < outcome.row["grad_norm_sq"] < outcome.trace["grad_norm_sq"][0]
