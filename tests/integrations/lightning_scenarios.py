@@ -231,7 +231,7 @@ def variants():
     record("manual", fit(ModelCheckpoint("manual", "{epoch}", save_top_k=-1), model=TwoOptimizers))
     record("manual_resumed", fit(model=TwoOptimizers, ckpt_path="manual/epoch=0.ckpt"))
     record("delay", fit(strategy=DecentralStrategy(delay=True, **PAIRS)))
-    for exchange, resumed_with in ("neighbors", {"parts": 1}), ("mean", {}):
+    for exchange, resumed_with in ("neighbors", {"parts": 1, "graph": "ring"}), ("mean", {}):
         first, second = DecentralStrategy(parts=1, exchange=exchange), DecentralStrategy(**resumed_with)
         record(
             exchange, fit(ModelCheckpoint(exchange, "{epoch}", save_top_k=-1), strategy=first, gradient_clip_val=1.0)
