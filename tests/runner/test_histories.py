@@ -102,6 +102,8 @@ def test_each_key_does_to_a_stored_run_what_its_role_says(kind):
             "transport.patience",
         ):  # The job refuses these.
             continue
+        if kind == "task" and key in ("network.attackers", "network.delay", "network.noise"):  # Its method does so.
+            continue
         needs_acceptance = role is Role.FROM_NOW_ON
         longer = edited(table | {"rounds": 3}, EDITS[key][0])
         shutil.copytree("used", key)

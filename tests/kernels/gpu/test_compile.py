@@ -163,5 +163,5 @@ def test_inline_ptx_is_what_the_emulator_runs(compiled):
 def test_a_program_has_one_kernel_with_a_c_name():
     """So that CuPy needs no `name_expressions`, with which it does not use its disk cache up to version 14.0."""
     text = cuda_source.program(["eden_decode<float, 2>"])
-    kernels = re.findall(r"^(?:extern \"C\" |template .*)?(?:KERNEL|__global__) \w+", text, re.MULTILINE)
-    assert kernels == ['extern "C" KERNEL decentral_eden_decode_float_2'] and text.isascii()
+    kernels = re.findall(r'^(extern "C" |template .*)?(?:KERNEL|__global__ void .*\n) *(\w+)', text, re.MULTILINE)
+    assert kernels == [('extern "C" ', "decentral_eden_decode_float_2")] and text.isascii()
