@@ -4,8 +4,9 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from scipy import sparse
 from sklearn import datasets
-from sklearn.preprocessing import maxabs_scale, minmax_scale
+from sklearn.preprocessing import maxabs_scale, minmax_scale, normalize
 
 from decentral.errors import EstimatorError
 from decentral.linear_model import own_range
@@ -55,3 +56,19 @@ def test_honest_splits_pass():
 def test_a_tie_at_both_ends_of_a_common_scale_passes():
     grid = np.arange(21) / 20
     assert not is_refused([np.delete(grid, 3)[:, None], np.delete(grid, 7)[:, None]])
+
+
+@pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
+def test_tied_zeros_do_not_hide_a_scaler(stored):
+    rng = np.random.default_rng(0)
+    X = rng.lognormal(size=(600, 20)) * (rng.random((600, 20)) < 0.1)
+    X[400:, 0] = 0
+    assert is_refused([stored(maxabs_scale(own)) for own in np.split(X, 3)])
+
+
+@pytest.mark.parametrize("stored", [np.asarray, sparse.csr_array])
+def test_honest_splits_of_columns_with_many_zeros_pass(stored):
+    rng = np.random.default_rng(0)
+    amounts = rng.lognormal(size=(600, 30)) * (rng.random((600, 30)) < 0.1)
+    tables = [maxabs_scale(amounts), amounts.clip(max=1), normalize(amounts), normalize(amounts, "max")]
+    assert not any(is_refused([stored(X[own]) for own in rows]) for X in tables for rows in splits(X, rng, 10))
