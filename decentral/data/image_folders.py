@@ -1,13 +1,15 @@
 """List a folder of images, for its reader and for the digests that stand for it."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
 from decentral.data.rules import Rules
-from decentral.errors import DataError
+from decentral.errors import DataError, listed
+from decentral.releases import Former
 
 SPLITS = {"train", "test", "val", "valid", "validation"}
-"""Folders with these names are parts of a data set, and not its classes."""
+"""Folders with these names are parts of a data set, and not its classes, whatever their subfolders are called."""
 
 
 def files_in(folder: Path, rules: Rules) -> list[Path]:
@@ -15,16 +17,27 @@ def files_in(folder: Path, rules: Rules) -> list[Path]:
     if not rules.lists_subfolders:
         return sorted(filter(Path.is_file, folder.glob("*/*")))
     try:
-        files = sorted(file for file in _visible_files(folder, set()) if file.parent != folder)
+        return sorted(file for file in _visible_files(folder, set()) if file.parent != folder)
     except OSError as error:
         raise DataError(f'cannot read "{error.filename}": {error.strerror}') from None
-    classes = {class_of(file, folder).lower() for file in files}
-    if "train" in classes and classes <= SPLITS and all(file.parent.parent != folder for file in files):
+
+
+def refuse_parts(folder: Path, images: list[Path]) -> None:
+    """Raise DataError if the top folders hold only subfolders, and these look like the classes."""
+    subfolders = defaultdict(set)
+    for image in images:
+        top, *below = image.relative_to(folder).parts
+        if len(below) == 1:
+            return
+        subfolders[top.lower()].add(below[0].lower())
+    fullest = max(subfolders.values(), key=len)
+    share_subfolders = len(fullest) > 1 and all(names <= fullest for names in subfolders.values())
+    if share_subfolders or ("train" in subfolders and subfolders.keys() <= SPLITS):
         raise DataError(
-            f"{folder} has the parts {', '.join(sorted(classes))} in place of classes: give the folder of the training "
-            "images as data.path, and that of the test images as data.test"
+            f"{folder} has the parts {listed(sorted(subfolders), 6)} in place of classes: give the folder of the training "
+            "images as data.path, and that of the test images as data.test. If they are the classes, set "
+            f'data.reader = "{Former.PARTS_BY_NAME.release}"'
         )
-    return files
 
 
 def class_of(file: Path, folder: Path) -> str:

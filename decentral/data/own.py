@@ -254,6 +254,8 @@ def pictures(folder: Path, rules: Rules, size: int = 32, on_demand: bool = False
     files = [file for file in image_folders.files_in(folder, rules) if file.suffix.lower() in suffixes]
     if not files:
         raise DataError(f"{folder} has no images: it must hold a folder for each class, with its images")
+    if rules.refuses_parts:
+        image_folders.refuse_parts(folder, files)
 
     @contextmanager
     def opened(file: Path) -> Iterator[Any]:

@@ -16,6 +16,8 @@ class Rules:
 
     lists_subfolders = True
     """Whether a class of images has those in its subfolders too, and no hidden files."""
+    refuses_parts = True
+    """Whether folders of images with the same subfolders are refused, as the parts of a data set."""
     refuses_names = True
     checks_last_row = True
     """Whether a single sum makes the last row a total."""

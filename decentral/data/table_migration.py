@@ -36,7 +36,11 @@ WINDOWS = {0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) 
 """Maps the bytes that "surrogateescape" preserves, because they are not UTF-8, to their Windows-1252 characters."""
 
 
-class FlatListing(Rules):
+class PartsByName(Rules):
+    refuses_parts = False
+
+
+class FlatListing(PartsByName):
     lists_subfolders = False
 
 
@@ -152,6 +156,7 @@ EARLIER = {
     Former.GUESSED_TOTALS.release: GuessedTotals(),
     Former.UNCHECKED_LAST_ROW.release: UncheckedLastRow(),
     FLAT_READER: FlatListing(),
+    Former.PARTS_BY_NAME.release: PartsByName(),
 }
 
 

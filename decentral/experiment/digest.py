@@ -83,7 +83,7 @@ def of(canonical_form: str) -> str:
 def once_implied(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return how earlier releases wrote the keys that ask for what they did unasked. None stands for no key."""
     implied = _implied_for_own_loss(settings)
-    if settings.get("data.reader") == FLAT_READER:
+    if settings.get("data.reader") in (FLAT_READER, Former.PARTS_BY_NAME.release):
         implied["data.reader"] = None
     return implied
 

@@ -6,6 +6,7 @@ config.toml of a run folder, to a run that is resumed, and to the runs of a stud
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from glob import escape
 from pathlib import Path
 from typing import Any
@@ -29,11 +30,11 @@ from decentral.storage.run_record import RunRecord
 FILE_SUFFIXES = {*defaults.TABLE_SUFFIXES, ".npz", ".npy", ".table"}
 
 
-def _with_flat_listing(e: Experiment) -> Experiment:
+def _with_reader_of_folders(e: Experiment, release: str) -> Experiment:
     """Only the path may tell whether it names folders, since a rank looks at no other site's files."""
     if "path" not in e.data or "reader" in e.data or Path(str(e.data["path"])).suffix.lower() in FILE_SUFFIXES:
         return e
-    return with_reader(e, FLAT_READER)
+    return with_reader(e, release)
 
 
 def with_reader(e: Experiment, release: str) -> Experiment:
@@ -81,7 +82,8 @@ def _in_plain_coordinates(e: Experiment) -> Experiment:
 
 MEANINGS: dict[Former, Callable[[Experiment], Experiment]] = {
     Former.NO_DEFAULT_TARGET: default_length.undone,
-    Former.FLAT_LISTING: _with_flat_listing,
+    Former.FLAT_LISTING: partial(_with_reader_of_folders, release=FLAT_READER),
+    Former.PARTS_BY_NAME: partial(_with_reader_of_folders, release=Former.PARTS_BY_NAME.release),
     Former.SHORT_TASK_NAMES: _with_short_task_name,
     Former.PLAIN_COORDINATES: _in_plain_coordinates,
     Former.OBJECTIVE_BY_FORMAT: _with_objective_by_format,
@@ -113,7 +115,7 @@ def of_stored_file(e: Experiment, table: Mapping[str, Any], record: RunRecord) -
     if PRECONDITION not in table.get("problem", {}):
         formers.append(Former.PLAIN_COORDINATES)
     if e.data.get("path") == flat(table).get("data.path"):
-        formers += _formers_of(record, [Former.FLAT_LISTING])
+        formers += _formers_of(record, [Former.FLAT_LISTING, Former.PARTS_BY_NAME])
     return as_meant(e, formers)
 
 

@@ -42,7 +42,7 @@ class Reading:
         has_file = e.data_keys.name == "file"
         reader = None
         began_with = checkpoint.reader or LENIENT_READER
-        if has_file and not checkpoint.first_reader and began_with != (e.data_keys.reader or READER):
+        if has_file and not checkpoint.first_reader and began_with not in (e.data_keys.reader, READER):
             reader = began_with
         graph_folder = None
         if e.graph.topology.startswith("file:") and checkpoint.path.name:

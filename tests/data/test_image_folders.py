@@ -69,3 +69,22 @@ def test_the_parts_of_a_data_set_are_no_classes():
     with pytest.raises(DataError, match="parts has the parts test, train in place of classes: .* data.test"):
         load("file", path="parts")
     assert len(load("file", path="parts/train", test="parts/test").test[1]) == 1
+
+
+@pytest.mark.parametrize("second", [["ill", "well"], ["Ill", "Well"], ["ill"]])
+def test_parts_with_any_names_are_known_by_their_subfolders(second):
+    for name in ("training/ill", "training/well", *(f"held-out/{name}" for name in second)):
+        save(f"parts/{name}/a.png")
+    Path("parts/training/notes.txt").write_text("no image")
+    with pytest.raises(DataError, match='parts held-out, training in place of classes: .* data.reader = "0.20.0"'):
+        load("file", path="parts")
+    assert list(load("file", path="parts", reader="0.20.0").classes) == ["held-out", "training"]
+
+
+@pytest.mark.parametrize(
+    "names", [("cat/images", "dog/images"), ("cat/1", "cat/2", "dog/3"), ("cat/1", "cat/2", "dog/1", "dog/2", "dog")]
+)
+def test_classes_may_have_subfolders(names):
+    for name in names:
+        save(f"pets/{name}/a.png")
+    assert list(load("file", path="pets").classes) == ["cat", "dog"]
