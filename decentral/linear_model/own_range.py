@@ -77,6 +77,6 @@ def _columns_up_to_one(X: Any) -> Iterator[tuple[int, Array]]:
     fractions = np.bincount(X.indices[X.data != np.rint(X.data)], minlength=X.shape[1])
     columns = np.flatnonzero((fractions > 0) & (np.abs(magnitudes - 1) <= ROUNDING))
     chosen = X[:, columns].tocsc()
-    for column, first, end in zip(columns.tolist(), chosen.indptr[:-1], chosen.indptr[1:], strict=True):
-        zeros = min(X.shape[0] - (end - first), 2)  # Two show that they are tied.
-        yield column, np.append(chosen.data[first:end], np.zeros(zeros))
+    for column, stored in zip(columns.tolist(), np.split(chosen.data, chosen.indptr[1:-1]), strict=False):
+        zeros = min(X.shape[0] - len(stored), 2)  # Two show that they are tied.
+        yield column, np.append(stored, np.zeros(zeros))
