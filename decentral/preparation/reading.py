@@ -42,6 +42,8 @@ class Reading:
         has_file = e.data_keys.name == "file"
         reader = None
         began_with = checkpoint.reader or LENIENT_READER
+        if began_with == READER and Former.PARTS_BY_NAME.holds_in(checkpoint.first_version):
+            began_with = e.data_keys.reader or Former.PARTS_BY_NAME.release
         if has_file and not checkpoint.first_reader and began_with not in (e.data_keys.reader, READER):
             reader = began_with
         graph_folder = None
@@ -63,5 +65,6 @@ class Reading:
             log.info(f"the run reads its data file and assigns the rows as version {release} did, with which it began")
         if self.reader is None:
             return e
-        log.info(f"the run reads its data as version {self.reader} did, with which it began")
+        if self.reader != Former.PARTS_BY_NAME.release:  # That one reads the same samples, and only refuses less.
+            log.info(f"the run reads its data as version {self.reader} did, with which it began")
         return meanings.with_reader(e, self.reader)

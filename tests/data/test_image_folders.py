@@ -10,6 +10,8 @@ from decentral.data import load
 from decentral.errors import DataError
 from decentral.experiment.site_files import site_digests
 from decentral.preparation.common_data import stamp
+from decentral.storage.checkpoint import Checkpoint
+from tests.support.released_runs import FirstRound
 
 Image = pytest.importorskip("PIL.Image", reason="Pillow is not installed")
 
@@ -88,3 +90,17 @@ def test_classes_may_have_subfolders(names):
     for name in names:
         save(f"pets/{name}/a.png")
     assert list(load("file", path="pets").classes) == ["cat", "dog"]
+
+
+def test_a_run_that_an_earlier_release_began_on_such_folders_goes_on(monkeypatch):
+    for name in ("ill/front", "ill/side", "well/front", "well/side"):
+        save(f"views/{name}/a.png", len(name))
+    job = {"graph": "path:2", "algorithm": "nids", "step_size": 0.1, "data": {"path": "views", "size": 1}}
+    with monkeypatch.context() as earlier:
+        earlier.setattr("decentral.data.rules.Rules.refuses_parts", False)
+        decentral.run(job | {"rounds": 2})
+    with pytest.raises(DataError, match="in place of classes"):
+        decentral.run(job | {"rounds": 4, "seed": 1})
+    monkeypatch.setattr(Checkpoint, "first_version", "0.20.0")
+    watch = FirstRound()
+    assert decentral.run(job | {"rounds": 4}, resume=True, watch=watch).rounds == 4 and watch.first == 2
