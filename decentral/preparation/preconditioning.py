@@ -26,6 +26,8 @@ from decentral.releases import Former
 from decentral.state import Array
 
 log = logs.Logger(__name__)
+WIDE = 512
+"""With fewer columns, the rotation takes little time in any case."""
 GRID = 2.0**-51
 """Multiples of this add up without rounding, and so in any order, while their sum is below 2."""
 
@@ -93,8 +95,11 @@ def applied(e: Experiment, data: Data, own: Array, ranks: Ranks, reading: Readin
             f"{Former.DENSE_PRECONDITIONING.release} began it on sparse samples: --force starts a preconditioned one"
         )
         return data
-    rows = _rows(e, data, own, ranks)
     assert data.l2 is not None
+    if _has_few_common_rows(e, data):
+        present = Coordinates(**ranks.share(lambda: _of_few_rows(e, data).arrays()))
+        return replace(data, coordinates=earlier if earlier is not None and _fits(earlier, present) else present)
+    rows = _rows(e, data, own, ranks)
     # Stored coordinates may lack the directions that only the second pass finds.
     if earlier is not None and _fits(earlier, coordinates_of(e, data.l2, rows, ranks, look_twice=False)):
         return replace(data, coordinates=earlier)
@@ -116,6 +121,32 @@ def coordinates_of(
     if sparse.is_sparse(next(iter(rows.values())).X):
         return _sparse_coordinates(e, l2, rows, ranks, look_twice)
     return _coordinates(e, l2, rows, ranks, look_twice, most_rotated)
+
+
+def _has_few_common_rows(e: Experiment, data: Data) -> bool:
+    """Whether rank 0 has all rows, and these give a rotation for far less than their second moments do."""
+    X = data.dataset.X
+    if data.shares is not None or sparse.is_sparse(X) or problems.has_nonsmooth_term(e.problem) or not data.l2:
+        return False
+    return bool(max(WIDE, 2 * data.rows) < X.shape[1] - _has_intercept(e) <= MOST_ROTATED)
+
+
+def _of_few_rows(e: Experiment, data: Data) -> Coordinates:
+    """Return the coordinates of `_has_few_common_rows`, in this process alone."""
+    assert data.l2 is not None
+    agents = np.unique(data.owner)
+    X = partition(data.dataset, data.owner, agents)[0]
+    weights = data.weights_of(agents)
+    if weights is None:
+        weights = np.ones(len(X))
+    shares = weights / weights.sum()
+    _require_finite(np.square(X))
+    curvature = _largest_curvature(e)
+    roots = np.sqrt(curvature * shares)[:, None]
+    if not has_free_intercept(e):
+        return Coordinates.of_few_rows(np.zeros(X.shape[1]), roots * X, data.l2, None)
+    center = np.append(shares @ X[:, :-1], 0.0)
+    return Coordinates.of_few_rows(center, roots * (X - center)[:, :-1], data.l2, curvature)
 
 
 def _rows(e: Experiment, data: Data, own: Array, ranks: Ranks) -> dict[int, Rows]:

@@ -74,6 +74,26 @@ class Coordinates:
             l2=np.append(l2.clip(min=0.0), np.ones(flat)),  # The penalty keeps an unused coordinate at zero.
         )
 
+    @classmethod
+    def of_few_rows(cls, center: Array, rows: Array, l2: float, of_intercept: float | None) -> Coordinates:
+        """Return the coordinates for l2 > 0, if the Hessian bound of the loss is `rows`ᵀ`rows` in the penalized columns.
+
+        With n rows, that takes about n p² operations, and `of` takes p³. `of_intercept` is the curvature of a free intercept.
+        """
+        spanned, singular_values, _ = np.linalg.svd(rows.T, full_matrices=False)
+        curvatures = np.full(len(spanned), l2)
+        curvatures[: len(singular_values)] += singular_values**2
+        penalties = l2 / curvatures
+        if of_intercept is not None:
+            spanned = np.pad(spanned, ((0, 1), (0, 0)))  # The last axis is then that of the intercept.
+            curvatures = np.append(curvatures, of_intercept)
+            penalties = np.append(penalties, 0.0)
+        axes = _completed(spanned)
+        lengths = np.sqrt(curvatures)[:, None]
+        inverse = axes * lengths
+        axes /= lengths
+        return cls(center, axes.T, inverse, penalties)
+
     @property
     def features(self) -> int:
         return len(self.center)
@@ -135,6 +155,22 @@ class DeviceCoordinates(Coordinates):
 
     def samples(self, X: Array) -> Array:
         return beside(self._moved.samples(beside(X, self._moved.basis)), X)
+
+
+def _completed(columns: Array) -> Array:
+    """Return an orthogonal matrix (p, p) whose first rows are these orthonormal columns (p, n).
+
+    The others are those of the reflection that takes the first n unit vectors into their span. LAPACK takes ten times as long.
+    """
+    count = columns.shape[1]
+    left, cosines, right = np.linalg.svd(columns[:count])
+    normals = columns @ right.T
+    normals[:count] += left
+    normals /= np.sqrt(1 + cosines)
+    matrix: Array = -normals @ normals.T
+    matrix[np.diag_indices_from(matrix)] += 1.0
+    matrix[:count] = columns.T
+    return matrix
 
 
 def assumed_curvature(loss: Any) -> float:
