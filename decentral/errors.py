@@ -27,7 +27,7 @@ FOREIGN_KEYS = {
 TOP_LEVEL_KEYS = (
     "name", "seed", "rounds", "max_rounds", "epochs", "out", "target", "dtype", "device", "x0", "published", "faults",
     "extrapolate", "sweep", "graph", "problem", "data", "algorithm", "record", "transport", "time", "network",
-    "schedule",
+    "schedule", "newton_finish",
 )  # fmt: skip
 """The keys that TOML puts into the last table if they are appended to a file."""
 PACKAGES = {"PIL": "pillow", "sklearn": "scikit-learn"} | dict.fromkeys(("matplotlib", "jinja2"), "matplotlib jinja2")

@@ -31,6 +31,7 @@ class Former(Enum):
     FLAT_LISTING = "0.19.0", "A folder of images was listed one level deep, with hidden files."
     SHORT_TASK_NAMES = "0.19.0", "The name of a Task object did not cover some constants of its code."
     NO_DEFAULT_TARGET = "0.19.0", "A configuration with neither a length nor a target made 1,000 rounds."
+    NO_NEWTON_FINISH = "0.20.0", "A default run had an absolute target, and no Newton steps finished it."
     PARTS_BY_NAME = "0.20.0", "Folders of images with the same subfolders were classes, unless one was called train."
 
     def __init__(self, release: str, description: str):

@@ -31,6 +31,10 @@ SHORTEST_ROW = 30
 """A shorter sample costs as much as this one, because its loss takes the time."""
 SPARSE_ROW = 100
 """The entries that a sparse sample counts. Their true mean would depend on the agents of the rank."""
+NEWTON_GRADIENTS = 60
+"""A fit by Newton's method, with its set-up, costs about so many full gradients. A hard one costs far more."""
+NEWTON_FITS, UNNOTICED = 3, 0.2
+"""Gossip may cost as much as so many such fits, and these seconds."""
 
 
 class Prices(NamedTuple):
@@ -66,6 +70,11 @@ def on_problem(setup: Setup, facts: Facts) -> Prices:
         calls = 1 if has_kernel(setup.problem, estimator) else steps
         work = calls * CALL + drawn * entries * DRAWN_ENTRY
     return Prices(_messages(method, facts, facts.d) + work, gradient)
+
+
+def beside_newton(setup: Setup, facts: Facts) -> float:
+    """Return the seconds that gossip may take on a problem that Newton steps could solve."""
+    return UNNOTICED + NEWTON_FITS * NEWTON_GRADIENTS * on_problem(setup, facts).gradient
 
 
 def on_surrogate(method: Method, facts: Facts, model: Quadratics) -> Prices:

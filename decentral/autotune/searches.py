@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from decentral.algorithms.choice import Origin, Source
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, measured_error, progress, search
+from decentral.autotune import climb, measured_error, prices, progress, search
 from decentral.autotune.candidate import Candidate, NoValues, Result
 from decentral.autotune.constants import MAX_DATA_ENTRIES
 from decentral.autotune.method import method_of
@@ -59,7 +59,10 @@ class Searches:
 
     @cached_property
     def plan(self) -> Plan:
-        return make_plan(self.setup, self.problem_facts, self.experiment.target)
+        plan = make_plan(self.setup, self.problem_facts, self.experiment.target)
+        if plan.seconds and self.experiment.newton_finish:  # A search must not cost more than the rounds may.
+            return dataclasses.replace(plan, seconds=min(plan.seconds, prices.beside_newton(self.setup, self.facts)))
+        return plan
 
     def with_values(self, values: Mapping[str, Any]) -> Searches:
         """Return the searches for the same method with other values of some keys."""

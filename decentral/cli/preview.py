@@ -94,6 +94,8 @@ def _plan(
         lines[1] = f"stops      at {levels}, or when it stalls"
     if experiment.max_rounds:
         lines[1] += f", and after {experiment.max_rounds} rounds at the latest"
+    if experiment.newton_finish:
+        lines[1] += ". Newton steps finish it if further rounds would cost far more"
     lines += [
         f"{name:<11}{text}" for name, text in recipe.described(recipe.entries(experiment.record, resolved)).items()
     ]
@@ -335,7 +337,12 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     lines += default_sources.lines(experiment, settled)
     lines += _rank_lines(prepared, placement, ranks)
     summary = [
-        *_plan(experiment, resolved, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
+        *_plan(
+            replace(experiment, target=settings.target),
+            resolved,
+            f"{title(record)} on {graph.name}, {graph.n_agents} agents",
+            forecast,
+        ),
         f"step sizes {prepared.plan}",
         *_cost_lines(experiment, prepared, trial, timing),
         _memory_line(experiment, prepared, costs, placement),

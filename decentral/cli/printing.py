@@ -280,6 +280,8 @@ def value_text(value: Any) -> str:
 def outcome_text(outcome: Outcome, chosen: Experiment) -> str:
     """Say in one line how a run ended."""
     text = f"{'reached its target' if outcome.status == 'target' else outcome.status} after {outcome.rounds} rounds"
+    if newton := outcome.run_record.newton:
+        return f"reached its target after {counted(outcome.rounds, 'round')} and {counted(newton.steps, 'Newton step')}"
     if outcome.again:
         return f"{text} ({outcome.why})" if outcome.why else text
     if outcome.status == "finished" and chosen.target:
@@ -316,6 +318,9 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         print(f"          {outcome.why}", file=sys.stderr, flush=True)
     row = outcome.row
     if row and row["round"] == outcome.rounds:  # a stopped run may be between two records
+        if newton := outcome.run_record.newton:  # The trace lacks the final model.
+            costs = {name: row[name] for name in ("gradients", "wire_bytes", "seconds", "modelled_seconds")}
+            row = costs | newton.metrics
         added = [name for name in row if name.startswith(("test_", "loss")) and name not in chosen.metrics]
         metrics = ", ".join(metric_text(m, row[m]) for m in (*added, *chosen.metrics) if m in row)
         graph = outcome.run_record.graph

@@ -13,6 +13,14 @@ class DefaultTarget(dict[str, float]):
     """Old pickles of an `Experiment` name this class; see `pickle_migration`."""
 
 
+def without_finish(e: Experiment) -> Experiment:
+    """Return the experiment in which the method alone has to reach the target."""
+    if not e.newton_finish:
+        return e
+    sources = {key: origin for key, origin in e.sources.items() if key != "newton_finish"}
+    return replace(e, newton_finish=False, sources=sources)
+
+
 def with_fixed_work(e: Experiment) -> Experiment:
     """Replace a default of rounds = "auto", which would choose the batch and the local steps, by its limit."""
     if not defaults.has_default_target(e) or not e.has_auto_rounds:
@@ -24,7 +32,7 @@ def undone(e: Experiment) -> Experiment:
     """Return the experiment without a default target, and so with the general default of `rounds`."""
     if not defaults.has_default_target(e):
         return e
-    e = with_fixed_work(e)
+    e = with_fixed_work(without_finish(e))
     sources = {key: origin for key, origin in e.sources.items() if key not in ("target", "rounds", "max_rounds")}
     return replace(e, rounds=Top().rounds, target={}, sources=sources)
 

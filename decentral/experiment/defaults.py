@@ -24,7 +24,7 @@ from decentral.experiment.digest import BENCHMARK, BY_FORMAT
 from decentral.experiment.published import paper_values
 from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import record_every
-from decentral.metrics.names import GRADIENTS
+from decentral.metrics.names import ERRORS, GRADIENTS
 from decentral.problems import AUTO
 
 BENCHMARK_L2 = 0.1
@@ -200,6 +200,18 @@ def _max_rounds(e: Experiment) -> Default | None:
     return None
 
 
+def _newton_finish(e: Experiment) -> Default | None:
+    if has_default_target(e) and allows_newton_steps(e):
+        return Default(True, "a default run ends soon, also if gossip is slow")
+    return None
+
+
+def allows_newton_steps(e: Experiment) -> bool:
+    """Whether the run seeks the optimum of a smooth linear model on own data, and no earlier model."""
+    is_smooth = not problems.has_nonsmooth_term(e.problem)
+    return is_smooth and _seeks_coefficients(e) and bool(e.target.keys() & set(ERRORS)) and not e.record.best
+
+
 def has_default_target(e: Experiment) -> bool:
     """Whether the target is one that the user has not written."""
     origin = e.sources.get("target")
@@ -287,6 +299,7 @@ RULES = (
     Rule("target", _target),
     Rule("rounds", _rounds),
     Rule("max_rounds", _max_rounds),
+    Rule("newton_finish", _newton_finish),
     Rule("record.metrics", _metrics),
     Rule("record.adaptive", _adaptive),
     Rule("record.every", _every),

@@ -82,6 +82,7 @@ def _in_plain_coordinates(e: Experiment) -> Experiment:
 
 MEANINGS: dict[Former, Callable[[Experiment], Experiment]] = {
     Former.NO_DEFAULT_TARGET: default_length.undone,
+    Former.NO_NEWTON_FINISH: default_length.without_finish,
     Former.FLAT_LISTING: partial(_with_reader_of_folders, release=FLAT_READER),
     Former.PARTS_BY_NAME: partial(_with_reader_of_folders, release=Former.PARTS_BY_NAME.release),
     Former.SHORT_TASK_NAMES: _with_short_task_name,

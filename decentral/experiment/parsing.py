@@ -62,11 +62,20 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
     if Path(path).name != "config.toml" or not Path(path).with_name("run.json").is_file():
         return parse(table, overrides, Path(path).stem, say)
     meanings.state_objective(table)
+    if table.get("newton_finish") and not _keeps_length(table, overrides):
+        del table["newton_finish"]
     experiment = parse(table, overrides, Path(path).stem, say)
     record = RunRecord()
     with suppress(DecentralError):  # The configuration of a damaged run is still valid.
         record = read_run_record(Path(path).parent)
     return meanings.of_stored_file(_with_recorded_origins(experiment, table, overrides, record), table, record)
+
+
+def _keeps_length(table: dict[str, Any], overrides: list[Override]) -> bool:
+    """Whether the overrides leave `rounds` and `target` of a stored configuration alone."""
+    changed = plain(table)
+    list(override(changed, overrides))
+    return all(changed.get(key) == table.get(key) for key in ("rounds", "target"))
 
 
 def _with_recorded_origins(
@@ -189,6 +198,11 @@ def parse(
         experiment = own_data.in_normal_form(experiment, content.get("problem", {}))
         _warn_of_fixed_keys(asked, experiment)
         experiment = _without_idle_limit(experiment)
+    if experiment.newton_finish and not defaults.allows_newton_steps(experiment):
+        raise ConfigError(
+            "newton_finish = true needs an exact method, a smooth linear model on your own data, a target on an error, "
+            "and no record.best: set it to false"
+        )
     if experiment.device != "cpu":
         devices.check(experiment.device)
     with logs.listening(logs.to_callback(say)):

@@ -165,6 +165,7 @@ class TopKeys(Top, frozen=True):
     max_rounds: int = 0
     extrapolate: bool | Literal["auto"] = False
     sweep: list[str] = field(default_factory=list)
+    newton_finish: bool = False
 
 
 NOT_KEYS = ("sources", "samples")
@@ -201,6 +202,7 @@ class Experiment(Top, frozen=True, dict=True):
         extrapolate: Whether the state is extrapolated every few rounds. "auto" does so where it applies.
         objective: The key data.objective, which `data` lacks.
         sweep: The step sizes that a study varies around this run. They do not decide its recursion, and it never restarts.
+        newton_finish: Whether Newton steps finish a linear model if further rounds would cost far more.
         sources: By dotted key, whether the user gave a value or which rule chose it. `==` ignores it.
         samples: With data.per_rank, the arrays of this rank. They are never stored or sent, and `==` ignores them.
     """
@@ -218,6 +220,7 @@ class Experiment(Top, frozen=True, dict=True):
     extrapolate: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = False
     objective: Annotated[str, Role.FROM_THE_START] = BENCHMARK
     sweep: Annotated[list[str], Role.FROM_THE_START] = field(default_factory=list)
+    newton_finish: Annotated[bool, Role.FROM_THE_START] = False
     sources: dict[str, Origin] = field(default_factory=dict)
     samples: RankSamples | None = None
 

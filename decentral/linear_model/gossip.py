@@ -67,6 +67,7 @@ def run(rows: Rows, keys: dict[str, Any], coordinates: AnyCoordinates, tolerance
             "target": {GRADIENT: max(tolerance**2, np.finfo(float).tiny)},
             "record": {"metrics": [GRADIENT], "final": "mean"},
             "rounds": "auto",
+            "newton_finish": True,
         }
         if not isinstance(keys["graph"], str):
             keys["out"] = on_each(ranks, lambda: cleanup.enter_context(_folder_for_graph()))

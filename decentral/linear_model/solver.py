@@ -9,7 +9,7 @@ import numpy as np
 from decentral.linear_model import gossip
 from decentral.linear_model.objective import Objective
 from decentral.linear_model.rows import Rows
-from decentral.problems.accuracy import ACCURACY, Goal, Minimum, minimize
+from decentral.problems.accuracy import ACCURACY, Goal, Minimum, better_than_zero, minimize
 from decentral.state import Array
 
 ACCURACY_BY_TOLERANCE = 5e3
@@ -40,30 +40,18 @@ def goal_of(tol: float, most_rounds: int) -> Goal:
 
 
 def by_newton(objective: Objective, goal: Goal, outputs: int, warm_start: Array | None) -> Solution:
-    """Take Newton-CG steps, which count as rounds. COLLECTIVE.
-
-    They begin at zero unless `warm_start` has a smaller gradient: a model of other data may saturate the loss.
-    """
+    """Take Newton-CG steps, which count as rounds. COLLECTIVE."""
     start = np.zeros((outputs, objective.coordinates.features))
-    if warm_start is not None and _gradient_norm(objective, warm_start) < _gradient_norm(objective, start):
-        start = warm_start
+    if warm_start is not None:
+        start = better_than_zero(objective, warm_start)
     return _finished(objective, goal, start, rounds=0)
 
 
-def _gradient_norm(objective: Objective, model: Array) -> float:
-    """COLLECTIVE."""
-    gradient = objective.sums.gradient(model) + objective.penalty * model
-    return float(np.linalg.norm(objective.new_gradient(gradient)))
-
-
 def by_gossip(objective: Objective, goal: Goal, rows: Rows, keys: dict[str, Any], is_wide: bool) -> Solution:
-    """Run to the tolerance. If the check of the result finds it inaccurate, its Newton steps finish the fit. COLLECTIVE."""
+    """Run to the tolerance, or until `newton_finish` ends the rounds. Newton steps check and finish the result. COLLECTIVE."""
     most_rounds = goal.most_steps - min(KEPT_FOR_NEWTON, goal.most_steps // 2)
     keys = keys | {"max_rounds": most_rounds}
-    tolerance = goal.tolerance
-    if is_wide:  # Newton steps must finish such a fit anyway.
-        tolerance = max(tolerance, math.sqrt(tolerance))
-    result = gossip.run(rows, keys, objective.coordinates, tolerance, objective.sums.ranks)
+    result = gossip.run(rows, keys, objective.coordinates, goal.tolerance, objective.sums.ranks)
     if is_wide:
         goal = replace(goal, tolerance=goal.tolerance * WIDE_TOLERANCE)
     return _finished(objective, goal, result.model, result.rounds)

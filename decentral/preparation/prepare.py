@@ -36,7 +36,7 @@ from decentral.experiment.schema import Top
 from decentral.experiment.spacing import record_every
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
-from decentral.metrics.names import GAPS
+from decentral.metrics.names import GAPS, VANISHING
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Comm, Ranks, binding_warning, kernel_threads
 from decentral.preparation import (
@@ -162,6 +162,7 @@ class Loaded:
 
     Attributes:
         experiment: The configuration of the agents that remain of `run`, as the release that began it reads their data.
+            With `newton_finish`, its target is in the unit of the labels.
         weighting: The value of data.weighting that the losses should have.
         setup: Its method still has "auto", and it lacks the starting points and the length.
         sizes: The number of samples of every agent, shape (N,).
@@ -287,6 +288,7 @@ def load_problem(
         sizes = np.zeros(graph.n_agents, np.int64)
         sizes[hood.agents] = problem.sizes
         sizes = hood.sum(sizes)
+        e = msgspec.structs.replace(e, target=_absolute_target(run.experiment, problem, sizes, hood))
         if losses is None:
             if weighting.value == "samples":
                 checks.check_weighting(e, method, problem, sizes)
@@ -376,6 +378,17 @@ def complete(
     for warning in warnings:
         log.warning(warning)
     return setup.amended(warnings=loaded.warnings + warnings)
+
+
+def _absolute_target(e: Experiment, problem: Any, sizes: Array, hood: Neighborhood) -> dict[str, float]:
+    """With `newton_finish`, the errors of a regression are relative to the mean square of its labels. COLLECTIVE."""
+    target = e.target
+    if not e.newton_finish or problem.targets != "numbers":
+        return target
+    squares = hood.sum(np.square(problem.y, dtype=np.float64).sum(keepdims=True))
+    factor = float(squares[0] / sizes.sum()) or 1.0
+    # Further digits would depend on the order of the sum, and so on the ranks.
+    return target | {name: float(f"{level * factor:.2g}") for name, level in target.items() if name in VANISHING}
 
 
 def _with_given(searches: Searches, values: dict[str, Any]) -> Searches:

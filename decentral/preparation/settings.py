@@ -47,6 +47,7 @@ class Settings:
         is_published_matrix: Whether a published run has data whose condition number may have been chosen.
         method: The method as it was configured. That of the `Setup` has values in place of "auto".
         step_sizes: Who chose them, in words.
+        target: Its levels are absolute, also with `newton_finish`.
         suits_auto_rounds: Whether rounds = "auto" would apply.
         length: The type and the length of the run. `Setup.resolved` is the same object.
         spacing: The rows of the trace. They are sparser than those of `length` if they would send too many bytes.
@@ -69,6 +70,7 @@ class Settings:
     has_auto_rounds: bool
     suits_auto_rounds: bool
     max_rounds: int
+    newton_finish: bool
     epochs: float
     length: ResolvedRun
     metrics: tuple[str, ...]
@@ -107,6 +109,7 @@ def settle(run: NamedRun, e: Experiment, setup: Setup, weighting: Default, work:
         has_auto_rounds=e.has_auto_rounds,
         suits_auto_rounds=not auto_rounds.why_not(e),
         max_rounds=e.max_rounds,
+        newton_finish=e.newton_finish,
         epochs=e.epochs,
         length=setup.resolved,
         metrics=e.metrics,

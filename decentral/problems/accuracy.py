@@ -8,7 +8,7 @@ depend on the units of the columns. The estimate counts only if the step is too 
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
@@ -20,6 +20,8 @@ from decentral.state import Array
 
 ACCURACY = 5e-4
 """The relative error of the coefficients and of the scores that is accepted."""
+FAR = 100 * ACCURACY
+"""A rough estimate of the error that exceeds this needs no confirmation, which may cost hundreds of times as much."""
 TRUSTED = 0.3
 """The change of a sample's log-odds up to which its curvature counts as constant."""
 ROUNDING = 1e-14
@@ -65,20 +67,41 @@ class Goal:
 
 def minimize(objective: LinearObjective, start: Array, goal: Goal) -> Minimum:
     """Take Newton-CG steps from rank 0's model `start`. COLLECTIVE."""
+    return Minimum(*_led(objective, goal, start, lambda newton: tuple(newton.minimize(start))))
+
+
+def _led[T](objective: LinearObjective, goal: Goal, model: Array, work: Callable[[Newton], T]) -> T:
+    """Return the result of rank 0's work on models of this shape, to which the other ranks add their sums. COLLECTIVE."""
     sums = objective.sums
 
-    def solve(*operations: Operation) -> Any:
+    def solve(*operations: Operation) -> T:
         with np.errstate(over="ignore", invalid="ignore"):
-            return tuple(Newton(objective, goal, *operations).minimize(start))
+            return work(Newton(objective, goal, *operations))
 
-    operations = [sums.gradient, sums.hessian_times, sums.moments, sums.reach]
-    return Minimum(*leader.led(sums.ranks, start.shape, operations, solve))
+    return leader.led(sums.ranks, model.shape, [sums.gradient, sums.hessian_times, sums.moments, sums.reach], solve)
+
+
+def better_than_zero(objective: LinearObjective, model: Array) -> Array:
+    """Return the model if its gradient is smaller than that at zero, and else zero. It may saturate the loss. COLLECTIVE."""
+
+    def gradient_norm(point: Array) -> float:
+        gradient = objective.sums.gradient(point) + objective.penalty * point
+        return float(np.linalg.norm(objective.new_gradient(gradient)))
+
+    zero = np.zeros_like(model)
+    is_better = gradient_norm(model) < gradient_norm(zero)
+    return model if objective.sums.ranks.share(lambda: is_better) else zero
 
 
 def error_of(objective: LinearObjective, x: Array) -> float:
-    """Return the error of the model x (d,), or `ACCURACY` if a bound shows that it is smaller. COLLECTIVE."""
+    """Return the error of the model x (d,), or `ACCURACY` if a bound shows that it is smaller. Beyond `FAR`, it is rough. COLLECTIVE."""
     model = x.astype(np.float64).reshape(-1, objective.coordinates.features)
-    return minimize(objective, model, Goal(math.inf, ACCURACY, most_steps=0)).error
+
+    def estimate(newton: Newton) -> float:
+        rough = newton.rough_error(model)
+        return newton.minimize(model).error if rough <= FAR else rough
+
+    return _led(objective, Goal(math.inf, ACCURACY, most_steps=0), model, estimate)
 
 
 def distance_from(objective: LinearObjective, x: Array, best: Array) -> float:
@@ -159,6 +182,15 @@ class Newton:
             if not is_check and (norm <= goal.tolerance or norm > earlier_norm / 2):
                 is_check = self._error(model, step) <= goal.accuracy
         return Minimum(model, steps, norm, goal.accuracy)
+
+    def rough_error(self, model: Array) -> float:
+        """Return the relative change of the scores by a rough step. Conjugate gradients only lengthen a step as they go on."""
+        gradient = self._gradient(model)
+        if self._norm(gradient) <= self._sufficient_norm(model):
+            return 0.0
+        step, _ = self._step(model, gradient, ROUGH, None)
+        of_scores, _ = self.reach(step)
+        return float(of_scores)
 
     def _gradient(self, model: Array) -> Array:
         gradient: Array = self.loss_gradient(model) + self.objective.penalty * model

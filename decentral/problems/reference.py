@@ -45,7 +45,12 @@ Operator = Callable[[Array], Array]
 
 
 def optimum(
-    problem: Problem, hood: Neighborhood, tolerance: float = 1e-13, start: Array | None = None, is_private: bool = False
+    problem: Problem,
+    hood: Neighborhood,
+    tolerance: float = 1e-13,
+    start: Array | None = None,
+    is_private: bool = False,
+    most_steps: int | None = None,
 ) -> tuple[Array, float]:
     """Return the minimizer x* of a convex F, shape (d,), and F(x*).
 
@@ -56,6 +61,7 @@ def optimum(
         start: The starting point, shape (d,). Defaults to zero.
         is_private: Whether each rank keeps its Hessian, which would reveal the sample of a rare category, and sends
             only its products with vectors.
+        most_steps: With a nonsmooth term, the most proximal steps, in place of `MAX_PROXIMAL_STEPS`.
     """
     agents = float(hood.graph.n_agents)
     problem = objective(problem)
@@ -72,7 +78,7 @@ def optimum(
     x = np.zeros(problem.d) if start is None else start
     if term := getattr(problem, "nonsmooth_term", None):
         L = hood.sum(problem.constants()[0].sum(dtype=np.float64, keepdims=True))[0] / agents
-        x = led([value], partial(_fista, term=term, L=L, x=x, tolerance=tolerance))
+        x = led([value], partial(_fista, term=term, L=L, x=x, tolerance=tolerance, most_steps=most_steps))
         return x, value(x)[0] + float(term.value(x[None])[0])
     operator = getattr(problem, "hessian_operator", None)
     most_products = MAX_PRODUCTS
@@ -176,13 +182,13 @@ def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: floa
     return bool(hood.max(np.array([float((curvatures > flat).all())]))[0])
 
 
-def _fista(value: Value, term: Nonsmooth, L: float, x: Array, tolerance: float) -> Array:
+def _fista(value: Value, term: Nonsmooth, L: float, x: Array, tolerance: float, most_steps: int | None) -> Array:
     """Accelerated proximal gradient descent, with the restart rule of O'Donoghue and Candès (2015)."""
     if not L > 0:
         raise ProblemError(f'the optimum with {term} needs the smoothness constant: remove "gap" and "distance_sq"')
     ahead = x
     since_restart = 0
-    for _ in range(MAX_PROXIMAL_STEPS):
+    for _ in range(most_steps or MAX_PROXIMAL_STEPS):
         new: Array = term.apply((ahead - value(ahead)[1] / L)[None], 1 / L)[0]
         step = new - ahead
         if not np.linalg.norm(step) > max(tolerance / L, 1e-15 * float(np.linalg.norm(new))):

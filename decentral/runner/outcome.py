@@ -25,6 +25,8 @@ class Reason(StrEnum):
     FINISHED = "finished"
     """All rounds are done, or all that max_rounds allows."""
     TARGET_REACHED = "target_reached"
+    NEWTON_STEPS = "newton_steps"
+    """Newton steps have taken the last mean model to the optimum; see `newton_finish`."""
     STOPPED_EARLY = "stopped_early"
     """The metric of record.best has not improved for record.early_stopping rows."""
     NON_FINITE = "non_finite"
@@ -64,6 +66,7 @@ _STATUSES = {
     Reason.STOPPED_EARLY: "finished",
     Reason.OUT_OF_REACH: "finished",
     Reason.TARGET_REACHED: "target",
+    Reason.NEWTON_STEPS: "target",
     Reason.AGENTS_LOST: "lost",
     Reason.INTERRUPTED: "interrupted",
     Reason.BAD_BATCH: "failed",
@@ -105,8 +108,9 @@ class Outcome:
     Attributes:
         folder: The run folder, as the configuration names it. After a change of the working directory, the path is absolute.
         status: How the run ended. It is "finished" after the last round or early stopping, "target" if the target was reached,
-            "diverged", or "failed" if the folder could not be written or a task's loss was NaN for a batch.
-        why: The explanation of early stopping, of a stall, and of the status "diverged" or "failed".
+            also by the Newton steps of a default run, "diverged", or "failed" if the folder could not be written or
+            a task's loss was NaN for a batch.
+        why: The explanation of early stopping, of a stall, of Newton steps, and of the status "diverged" or "failed".
         rounds: The round at which the run ended.
         row: The last row of the trace, by column name.
         x: The final models of the agents that have not crashed or been removed, one row each in the order of their ids.

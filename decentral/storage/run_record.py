@@ -38,8 +38,10 @@ class Cause(StrEnum):
     OVERFITTING = "overfitting"
     INACCURATE = "inaccurate"
     """The target was met, but the run ended before the coefficients were accurate."""
+    NEWTON_FAILED = "newton_failed"
+    """The Newton steps that were to finish the run have found no accurate coefficients."""
     NO_OPTIMUM = "no_optimum"
-    """The target was met, but without a penalty the coefficients grow forever."""
+    """Without a penalty, the coefficients grow forever."""
     LOOSE_TARGET = "loose_target"
     """The target was met with little or no training."""
 
@@ -201,6 +203,13 @@ class FinalLosses(JsonObject):
     worst: float = 0.0
 
 
+class NewtonSteps(JsonObject):
+    """The steps that have finished a run after its last round."""
+
+    steps: int = 0
+    metrics: dict[str, float] = {}  # of the final model, which the trace lacks
+
+
 class Rest(JsonObject):
     """From this round on, each rank computes only in every n-th round."""
 
@@ -304,6 +313,8 @@ class RunRecord(JsonObject):
     # Results and totals
     final: str = optional("agents")  # "mean" if final.npz has only the mean model
     best: BestModel = optional(BestModel())
+    newton: NewtonSteps = optional(NewtonSteps())
+    accurate: bool | None = optional(None)  # whether the mean of a linear model has passed the test of its coefficients
     final_losses: FinalLosses = optional(FinalLosses())
     training_losses: Sequence[float] = optional(())  # the first and the last, if the test loss did not fall
     agents_losses: Sequence[float] = optional(())  # the first and the last, if the agents have not learned
@@ -344,10 +355,16 @@ class RunRecord(JsonObject):
             return "has diverged, so its final model is not a fit of the data"
         if self.cause == Cause.NO_OPTIMUM:
             return "has no optimum, so its coefficients depend on its target"
+        if self.accurate:
+            return ""
         if self.cause == Cause.INACCURATE:
             return f"ended in round {self.rounds_run}, before its coefficients were accurate"
         if self.target and self.status != "target":
             return f"ended in round {self.rounds_run} without reaching its target, so its model may be inaccurate"
+        if self.accurate is False and self.exact is False:
+            return f"has coefficients that may be inaccurate: {self.label} does not converge to the optimum ({self.floor_reason})"
+        if self.accurate is False:
+            return f"ended in round {self.rounds_run}, before its coefficients were accurate"
         return ""
 
     @property

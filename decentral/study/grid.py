@@ -223,7 +223,8 @@ def _run_of(
     if study.methods:
         method = short_name(_draft(base, changes).method_keys.name)
         own = _own_keys(study.methods.get(method, {}))
-    experiment = as_tuned(parse(base, [*changes, *own.items()], first.name), tuned_keys)
+    experiment = default_length.without_finish(parse(base, [*changes, *own.items()], first.name))
+    experiment = as_tuned(experiment, tuned_keys)
     varied |= own
     if study.samples_per_round:
         experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")

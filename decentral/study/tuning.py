@@ -134,6 +134,7 @@ def tune(
 
 def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, join: bool) -> tuple[list[Tuning], int]:
     """Check the arguments of `tune`. Return a `Tuning` for each pair of a configuration and a method, and the workers."""
+    cases = [(default_length.without_finish(e), method) for e, method in cases]
     if search.goal not in COST_GOALS:  # It is a value after the last round.
         cases = [(default_length.undone(e), method) for e, method in cases]
     experiment, trials, goal, samples = cases[0][0], search.trials, search.goal, search.samples_per_round

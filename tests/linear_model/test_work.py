@@ -47,7 +47,7 @@ def test_slow_gossip_is_left_to_newton_steps():
 def test_many_passes_end_the_gossip_only_if_they_are_costly(records, monkeypatch):
     X, y = load_breast_cancer(return_X_y=True)
     right = LogisticRegression().fit(X, y).coef_
-    monkeypatch.setattr("decentral.runner.judging.judge.FIT_WORK", 0)
+    monkeypatch.setattr("decentral.autotune.prices.UNNOTICED", 0)
     found = LogisticRegression().fit(X, y).coef_
     assert [record["reason"] for record in records] == ["target_reached", "finished"]
     assert np.linalg.norm(found - right) <= 1e-3 * np.linalg.norm(right)

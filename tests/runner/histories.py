@@ -119,6 +119,9 @@ EDITS = {
     **each("x0", -0.5),
     **each("published", True, None),
     **each("extrapolate", "auto", True, None),
+    "newton_finish": [
+        {"newton_finish": value, "record.best": None, "record.early_stopping": None} for value in (True, False, None)
+    ],
     **each("faults", [{"round": 4, "agents": [2]}], [{"round": 6, "agents": [1]}], None),
     **each("graph.topology", "path"),
     **each("graph.agents", 4),

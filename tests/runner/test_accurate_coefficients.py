@@ -9,6 +9,7 @@ from sklearn import linear_model as peer
 import decentral
 from decentral.errors import ConfigError
 from decentral.problems.linear_models import LinearModel
+from tests.support.poisson import Poisson
 
 pd = pytest.importorskip("pandas", reason="pandas is not installed")
 pytestmark = pytest.mark.usefixtures("no_search")
@@ -32,21 +33,6 @@ class Squared(LinearModel):
 
     def curvature(self, t, b):
         return np.ones_like(t)
-
-
-@dataclass(eq=False)
-class Poisson(LinearModel):
-    name = "poisson"
-    largest_curvature = float("nan")
-
-    def loss(self, t, b):
-        return np.exp(t) - b * t
-
-    def derivative(self, t, b):
-        return np.exp(t) - b
-
-    def curvature(self, t, b):
-        return np.exp(t)
 
 
 @dataclass(eq=False)

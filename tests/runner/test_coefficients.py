@@ -140,7 +140,7 @@ def test_the_table_has_exact_numbers_and_names_that_stay_text(command):
     model = decentral.coefficients(outcome)
     assert model.names == plain + converted
 
-    assert command("export", outcome.folder) == (0, f"{outcome.folder / 'model.csv'}\n", "")
+    assert command("export", outcome.folder)[:2] == (0, f"{outcome.folder / 'model.csv'}\n")
     header, intercept, *features = table_of(outcome.folder / "model.csv")
     assert header == ["kind", "name", "class 1/2", "class =A1", 'class x,"y"']
     assert intercept == ["intercept", "", *model.intercept]

@@ -81,7 +81,7 @@ def test_the_coefficients_are_accurate(keys):
 
 
 def test_a_step_size_that_is_too_short_is_named():
-    outcome = decentral.run(JOB | {"step_size": 1e-4, "max_rounds": 200})
+    outcome = decentral.run(JOB | {"step_size": 1e-4, "max_rounds": 200, "newton_finish": False})
     assert "step_size = 0.0001 may be too short" in outcome.advice
     with pytest.warns(RunWarning, match="without reaching its target"):
         assert error_of(outcome) > 0.1

@@ -232,7 +232,7 @@ def test_futile_restarts_end_the_run_with_its_best_attempt(monkeypatch):
 
 def test_a_run_without_a_folder_also_ends_with_its_best_attempt(monkeypatch):
     ladder(monkeypatch, *CYCLES)
-    monkeypatch.setattr("decentral.runner.judging.judge.Judge._is_slow", lambda judge, row: False)
+    monkeypatch.setattr("decentral.runner.judging.newton_finish.is_due", lambda *_: False)
     e = job(step_size="auto", record={"final": "mean"})
     result = run_for_fit(e, Ranks(), None)
     assert not e.folder.exists() and len(result.attempts) == 3

@@ -97,6 +97,7 @@ def test_each_key_does_to_a_stored_run_what_its_role_says(kind):
             "graph.params",
             "max_rounds",
             "network.sleep",
+            "newton_finish",
             "problem",
             "schedule.a",
             "transport.patience",

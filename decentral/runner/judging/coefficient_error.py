@@ -1,7 +1,8 @@
 """A small gradient does not prove the coefficients right: it depends on their units, and the loss may be nearly flat.
 
 A linear run with the pooled objective therefore goes on beyond its target, until they pass the test of the estimators.
-Any other run on a wide table warns unless ‖w − w*‖ ≤ ‖∇F(w)‖ / l2 is small, where the gradient is that in the user's
+Any other linear run on own data takes that test once, at its end. A run that cannot take it, on a wide table, warns
+unless ‖w − w*‖ ≤ ‖∇F(w)‖ / l2 is small, where the gradient is that in the user's
 coordinates, and not the preconditioned one of the target.
 """
 
@@ -27,6 +28,8 @@ ACCURATE = 1e-3
 """The relative error of the coefficients that the bound must exclude."""
 SPACING = 0.2
 """Beyond the target, the tests are this share of the rounds apart. Each solves a Newton system."""
+PROXIMAL_STEPS = (100, 3000, None)
+"""The limits of the solver for a nonsmooth objective. A few of its steps unmask a model that is far from the optimum."""
 SETTLED = accuracy.Goal(tolerance=1e-7, accuracy=1e-5, most_steps=100)
 """Newton's method reaches this if there is an optimum. Rounding could make a runaway model pass a looser test."""
 
@@ -69,10 +72,15 @@ def is_in_doubt(settings: Settings, setup: Setup) -> bool:
 
 
 def goes_on(settings: Settings, setup: Setup) -> bool:
-    """Whether the run needs accurate coefficients to end. Its target must ask for the optimum, and that must be known."""
-    if setup.data is None or not settings.has_own_data or not settings.target.keys() & set(ERRORS):
-        return False
+    """Whether the run needs accurate coefficients to end. Its target must ask for the optimum."""
     if setup.coordinates is None and settings.is_published_matrix:
+        return False
+    return bool(settings.target.keys() & set(ERRORS)) and can_test(settings, setup)
+
+
+def can_test(settings: Settings, setup: Setup) -> bool:
+    """Whether this is a linear model on own data, whose optimum can be found."""
+    if setup.data is None or not settings.has_own_data:
         return False
     problem: Any = setup.problem
     if not problem.convex or not problems.has_ridge(settings.problem_keys.name):
@@ -80,7 +88,8 @@ def goes_on(settings: Settings, setup: Setup) -> bool:
     return problem.nonsmooth_term is None or problem.largest_curvature > 0  # The proximal solver needs that bound.
 
 
-def _objective_and_mean(settings: Settings, setup: Setup, x: Array) -> tuple[LinearObjective, Array]:
+def objective_and_mean(settings: Settings, setup: Setup, x: Array) -> tuple[LinearObjective, Array]:
+    """Return the objective on the samples of all agents, and the mean (d,) of the models x (n, d). COLLECTIVE."""
     assert setup.data is not None and setup.data.l2 is not None
     hood = setup.hood
     problem = setup.evaluated_problem
@@ -94,19 +103,23 @@ def lacks_optimum(settings: Settings, setup: Setup, x: Array) -> bool:
     assert setup.data is not None
     if setup.data.l2 or setup.problem.nonsmooth_term is not None or setup.problem.targets == "numbers":
         return False
-    pooled, mean = _objective_and_mean(settings, setup, x)
+    pooled, mean = objective_and_mean(settings, setup, x)
     found = accuracy.minimize(pooled, mean.reshape(-1, pooled.coordinates.features), SETTLED)
     return not found.error <= SETTLED.accuracy
 
 
 def is_accurate(settings: Settings, setup: Setup, x: Array) -> bool:
     """Test the mean of the models x (n, d) as an estimator does. COLLECTIVE."""
-    pooled, mean = _objective_and_mean(settings, setup, x)
+    pooled, mean = objective_and_mean(settings, setup, x)
     if setup.problem.nonsmooth_term is None:
         return accuracy.error_of(pooled, mean) <= accuracy.ACCURACY
-    with logs.listening(mute=True):  # The solver's warning is about the metric "gap".
-        best, _ = optimum(setup.evaluated_problem, setup.hood, start=mean)  # A Newton step would ignore the term.
-    return accuracy.distance_from(pooled, mean, best) <= accuracy.ACCURACY
+    for steps in PROXIMAL_STEPS:  # A Newton step would ignore the term.
+        with logs.listening(mute=True):  # The solver's warning is about the metric "gap".
+            best, _ = optimum(setup.evaluated_problem, setup.hood, start=mean, most_steps=steps)
+        error = accuracy.distance_from(pooled, mean, best)
+        if not error <= accuracy.FAR:
+            return False
+    return error <= accuracy.ACCURACY
 
 
 def warnings(settings: Settings, setup: Setup, x: Array) -> list[str]:

@@ -77,7 +77,7 @@ def enter(result: Result) -> None:
 
 
 def _rules_for(result: Result) -> list[Callable[[Result], Finding | None]]:
-    if result.ending.reason.status == "failed":
+    if result.ending.reason.status == "failed" or result.ending.reason is Reason.NEWTON_STEPS:
         return []
     if result.ending.cause or result.ending.reason.status == "diverged":
         return [cause_of_ending]
@@ -121,7 +121,8 @@ def cause_of_ending(result: Result) -> Finding:
         Cause.ROUNDING: f"came as near to the optimum as {result.record.dtype} allows",
         Cause.SOLVED: "solved its problem, but the optimum does not meet the target",
         Cause.INACCURATE: "met its target, but its coefficients are not yet accurate",
-        Cause.NO_OPTIMUM: "met its target, but its loss has no minimum, as on separable classes",
+        Cause.NEWTON_FAILED: "has no accurate coefficients, even after Newton steps",
+        Cause.NO_OPTIMUM: "has a loss without a minimum, as on separable classes",
         Cause.ROUND_LIMIT: "used up max_rounds before it reached the target",
     }
     return Finding(cause, texts[cause])

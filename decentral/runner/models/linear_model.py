@@ -53,7 +53,7 @@ def coefficients(run: str | os.PathLike[str], *, agent: int | str | None = None,
     """Return the coefficients of a logistic, softmax or least-squares model, in the units of the original columns.
 
     They are those of the mean of the agents' final models, which `predict` uses too. Any rank may call this, alone or
-    with others. A run that has missed its target, or whose method is inexact, gives a `RunWarning`.
+    with others. Coefficients that have failed the run's test of their accuracy give a `RunWarning`.
 
     Args:
         run: The `Outcome` of a finished run, or its folder.
@@ -80,7 +80,7 @@ def coefficients(run: str | os.PathLike[str], *, agent: int | str | None = None,
         record = record_of(folder)
         if not is_linear(folder):
             raise ConfigError(f"{folder} has no coefficients: give a run of one of the problems {', '.join(LINEAR)}")
-        check_usable(folder, record, best)
+        check_usable(folder, record, best, agent)
         models, row = chosen_models(folder, record, best, agent)
         return in_original_units(folder, record.data, models, row)
 
@@ -130,8 +130,8 @@ def require_scaling(folder: Path, data: DataFacts) -> None:
         )
 
 
-def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
-    """Raise ConfigError for a run that has diverged or not ended, and warn of a missed target or an inexact method."""
+def check_usable(folder: Path, record: RunRecord, best: bool, agent: int | str | None) -> None:
+    """Raise ConfigError for a run that has diverged or not ended, and warn if its model may be inaccurate."""
     if not record.has_models:
         raise ConfigError(f"{folder} {record.shortfall}: give the folder of another run")
     if not (folder / "final.npz").exists():
@@ -141,7 +141,7 @@ def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
     require_scaling(folder, record.data)
     if record.shortfall and not best:
         log.warning(Notice.of(Topic.FOLDER, f"{folder} {record.shortfall}"))
-    elif record.exact is False:
+    elif record.exact is False and not (record.accurate and not best and agent is None):  # Only the mean was tested.
         inexact = f"{record.label} does not converge to the optimum ({record.floor_reason})"
         log.warning(Notice.of(Topic.COEFFICIENT_ERROR, f"the coefficients of {folder} may be inaccurate: {inexact}"))
 

@@ -73,7 +73,9 @@ def export(
     record = record_of(folder)
     is_linear = linear_model.is_linear(folder)
     if is_linear:
-        linear_model.check_usable(folder, record, best)
+        linear_model.check_usable(folder, record, best, agent)
+    elif record.accurate is False and not best:  # a linear model with the user's own loss
+        log.warning(f"{folder} {record.shortfall}")
     models, row = chosen_models(folder, record, best, agent)
     name = "model"
     if best:

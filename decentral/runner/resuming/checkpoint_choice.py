@@ -270,7 +270,7 @@ class Choice:
             candidate.changes.append("the lengths of the Datasets")
         changes = _all_changes(candidate)
         changed_at = max((change.round for change in changes), default=0)
-        if why := earlier_ending(stored, checkpoint, resolved, changed_at):
+        if why := earlier_ending(stored, checkpoint, resolved, loaded.experiment.target, changed_at):
             self._reject(stored, f"{checkpoint.path} cannot be used: {why}" if stored.is_own else why)
             return {}
         if not self._is_allowed(candidate):

@@ -44,7 +44,9 @@ def stored_rows(checkpoint: Checkpoint, last: int, row_rounds: RowRounds) -> dic
     return rows
 
 
-def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: ResolvedRun, changed_at: int) -> str:
+def earlier_ending(
+    stored: StoredRun, checkpoint: Checkpoint, resolved: ResolvedRun, target: dict[str, float], changed_at: int
+) -> str:
     """Say why this run may have ended before a checkpoint, or return "".
 
     `changed_at` is the round of the last accepted change, or 0. The rows before it end no run.
@@ -72,22 +74,22 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
     maximized = record.maximize
     best = Best(e.record.best, e.record.best in maximized, e.record.early_stopping, changed_at)
     needs_patience = best.patience > 0 and not is_as_patient
-    if not e.target and not needs_patience:
+    if not target and not needs_patience:
         return ""
     rows = stored_rows(checkpoint, last, resolved.row_rounds)
     if resolved.thins_out or record.last_miss is not None:  # The target may have been met between two of these rows.
         rows = stored_rows(checkpoint, last, RowRounds(1))
     missing = [k for k in resolved.row_rounds.before(last) if k >= changed_at and k not in rows]
-    has_checked = stored.settings.get("record.adaptive") and record.target == e.target
+    has_checked = stored.settings.get("record.adaptive") and record.target == target
     is_default = e.record.adaptive and (has_checked or e.kind.has_module or e.has_auto_rounds)
     if missing and not is_default:  # A default of record.every follows the length, and must not cost the run.
         return f"its trace has no row for round {missing[0]}, where this run may stop (its record.every is {every})"
     for k, row in rows.items():
         if k < changed_at:
             continue
-        if record.target != e.target and not e.target.keys() <= row.keys():
+        if record.target != target and not target.keys() <= row.keys():
             return "its trace lacks the metric of the target"
-        if reached(row, e.target, maximized) and checkpoint.overtime.get("target") != e.target:
+        if reached(row, target, maximized) and checkpoint.overtime.get("target") != target:
             return f"this run reaches its target in round {k}"
         best.update(row)
         if needs_patience and best.ends_run:

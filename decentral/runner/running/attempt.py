@@ -24,6 +24,7 @@ from decentral.neighborhood.stragglers import Patience
 from decentral.preparation.prepare import closed_on_error
 from decentral.problems.neural import masked_entries, restore_masked
 from decentral.problems.sides import beside
+from decentral.runner.judging import coefficient_error, newton_finish
 from decentral.runner.judging.final_checks import End
 from decentral.runner.judging.health import finite
 from decentral.runner.judging.judge import Judge
@@ -184,7 +185,22 @@ class Attempt:
             with self._counting("metrics"):
                 self.training.end()
         self.ledger.warnings += self.training.warnings
+        if self.x is not None and not self.judge.is_fit and coefficient_error.can_test(self.settings, self.setup):
+            with self._counting("metrics"):
+                ending = self._with_tested_coefficients(ending, self.x)
         return self.judge.review(ending, self._end())
+
+    def _with_tested_coefficients(self, ending: Ending, x: Array) -> Ending:
+        """Finish a linear model if the run asks for that, and record whether it is accurate. COLLECTIVE."""
+        ledger = self.ledger
+        if self.settings.newton_finish and ending.reason is not Reason.TARGET_REACHED:
+            ending, self.x = newton_finish.finished(ledger, ending, x)
+        elif not ledger.has_accurate_coefficients:  # An earlier test may have had other models.
+            ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.settings, self.setup, x)
+        ledger.record.accurate = bool(ledger.has_accurate_coefficients)
+        if ledger.record.accurate and ending.cause is Cause.INACCURATE:
+            return Ending(Reason.TARGET_REACHED, ending.round)
+        return ending
 
     def _end(self) -> End:
         index = self._final_index

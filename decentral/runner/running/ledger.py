@@ -63,6 +63,7 @@ class Ledger:
         start: The checkpoint that the attempt continues from.
         attempts: The entries of run.json for the earlier attempts and, last, for this one.
         end: The last round that the attempt may make.
+        has_accurate_coefficients: The result of the last test of a linear model, or None.
         record: The content of run.json. Only rank 0's counts.
         trace: The rows so far, on rank 0.
         past: What the rounds before `start` have left.
@@ -93,7 +94,7 @@ class Ledger:
             self.end = settings.max_rounds - spent_rounds(attempts[:-1])
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
         self.overtime = Overtime.of(start, settings)
-        self.has_accurate_coefficients = False
+        self.has_accurate_coefficients: bool | None = None
         self.record = RunRecord()
         self.past = take_over(settings.record, setup, metrics, ranks, start)
         self.trace = Trace(metrics.names)

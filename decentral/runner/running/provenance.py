@@ -143,7 +143,7 @@ def provenance(settings: Settings, setup: Setup, ranks: Ranks, hosts: list[str])
         parameters=e.algorithm | setup.parameters, cost=cost,
         sources={key: list(origin) for key, origin in setup.choice.origins.items()},
         exact=exact, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
-        notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=settings.length.rounds,
+        notes=list(data.dataset.notes) if data else [], target=settings.target or None, rounds=settings.length.rounds,
         every=settings.length.every, dtype=settings.length.dtype, rounds_per_epoch=plan.rounds_per_epoch,
         schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(settings, setup),
         expected_rounds=setup.choice.rounds_to_target if is_predictable else None,

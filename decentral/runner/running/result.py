@@ -101,7 +101,7 @@ def add_totals(result: Result, ledger: Ledger, x: Array | None, k: int, seconds:
         model_norm = final.norm_of_mean(x, hood)
     if x is not None and result.status in DONE:
         ledger.warnings += _warn_of_other_mean(x, ledger)
-        if not (ledger.has_accurate_coefficients or ledger.overtime):
+        if ledger.record.accurate is None:
             ledger.warnings += coefficient_error.warnings(ledger.settings, setup, x)
     gradients = hood.collect("agents", setup.oracle.evaluations)
     traffic = ledger.traffic()
