@@ -17,7 +17,15 @@ from decentral.errors import Notice, Topic
 from decentral.estimators import LOCAL
 from decentral.loop import Setup
 from decentral.problems.sides import on_host
-from decentral.runner.judging import coefficient_error, final_checks, findings, health, hindsight, task_faults
+from decentral.runner.judging import (
+    coefficient_error,
+    final_checks,
+    findings,
+    health,
+    hindsight,
+    newton_finish,
+    task_faults,
+)
 from decentral.runner.judging.course import STALL_WARM_UP, Course
 from decentral.runner.judging.final_checks import WORSE, End
 from decentral.runner.judging.stopping import Stopping
@@ -35,8 +43,6 @@ FUTILE_RESTARTS = 2
 """With rounds = "auto", a run ends after so many restarts in a row that stall without halving the least error."""
 FURTHER_FALL = 100.0
 """The factor by which the error is taken to need to fall if the coefficients are inaccurate at the target."""
-FIT_PASSES, FIT_WORK = 200, 3e9
-"""A fit stops its gossip after so many passes over the data, if an agent's gradients have also had so many entries."""
 STALLS = (Reason.STALLED, Reason.ERROR_REGREW)
 
 
@@ -90,7 +96,7 @@ class Judge:
             self.checks.note_miss(row)
             if not self.ledger.records(int(row["round"])):
                 return None
-            ending = self._check_progress(index, row)
+            ending = self._check_progress(index, row) or self._hand_over(row)
             is_at_limit = self.settings.has_auto_rounds and row["round"] == self.ledger.end
             if is_at_limit or (ending and self.leaves_models(ending)):
                 row |= self.stopping.worst(row, self.ledger.metrics.models_of(index))
@@ -127,7 +133,7 @@ class Judge:
         early_ending = self._follow_best(row)
         if is_tested and self.stopping.is_reached(row) and (ending := self._ending_at_target(index, row)):
             return ending
-        if k != overtime.first and (stall := self._check_progress(index, row)):
+        if k != overtime.first and (stall := self._check_progress(index, row) or self._hand_over(row)):
             return Ending(Reason.OUT_OF_REACH, k, stall.detail, Cause.INACCURATE)
         return early_ending
 
@@ -148,23 +154,20 @@ class Judge:
         if not self._progress_rules or not self.course.note(row):
             return None
         ending = health.first_ending(self._progress_rules, index, row)
-        if ending is None and self.settings.has_auto_rounds and self.ledger.overtime is None:
-            if self.is_fit and (self._is_slow(row) or self._is_costly(row)):
-                return Ending(Reason.FINISHED, int(row["round"]), "Newton steps will finish the fit", Cause.ROUND_LIMIT)
+        may_be_late = self.settings.has_auto_rounds and not self.settings.newton_finish
+        if ending is None and may_be_late and self.ledger.overtime is None:
             self._warn_if_late(row)
         return ending
 
-    def _is_slow(self, row: Row) -> bool:
-        """Whether a run that has settled has not yet made a third of its rounds, as with a far value in a column."""
-        course = self.course
-        return course.begins_span and course.has_settled and self.forecast(row) > 2 * course.age
-
-    def _is_costly(self, row: Row) -> bool:
-        """Whether the local steps have cost more than a whole fit by Newton's method, and take longer than its all-reduces."""
-        setup = self.setup
-        assert setup.data is not None
-        passes = row["gradients"] * setup.graph.n_agents / setup.data.rows
-        return passes > FIT_PASSES and row["gradients"] * setup.problem.d > FIT_WORK
+    def _hand_over(self, row: Row) -> Ending | None:
+        """End the rounds if Newton steps should finish the run."""
+        k = int(row["round"])
+        lacks_curve = k == 0 and not self.is_fit  # Nobody reads the trace of a fit.
+        if not self.settings.newton_finish or lacks_curve:
+            return None
+        if not newton_finish.is_due(self.setup, k - self.setup.first, self.forecast(row)):
+            return None
+        return Ending(Reason.FINISHED, k, "Newton steps will finish the fit", Cause.ROUND_LIMIT)
 
     def _follow_best(self, row: Row) -> Ending | None:
         """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
