@@ -82,6 +82,8 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
             return _setting(f"{what}. To let it decide when to stop, use", {"rounds": "auto"})
         case Cause.INACCURATE:
             return _setting(f"{what}: {_against_inaccuracy(record)}, or raise problem.l2", {})
+        case Cause.NEWTON_FAILED:
+            return _setting(f"{what}: replace extreme values in the data, or raise problem.l2", {})
         case Cause.NO_OPTIMUM:
             return _setting(f"{what}. For a model with a penalty, use", {"problem.l2": "auto"})
         case Cause.SOLVED:
