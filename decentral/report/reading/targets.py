@@ -381,6 +381,8 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
             return f"still running, {rounds} so far: {best}"
         case "interrupted":
             return f"interrupted after {rounds}: {best}"
+        case "target" if run.run_record.newton:
+            return f"not reached: Newton steps finished it after {rounds}: {best}"
         case "target":
             own = target_text(run.run_record.target or {}, run.maximize)
             return f"not reached: stopped after {rounds} at its own target, {own}"
