@@ -32,6 +32,8 @@ class Former(Enum):
     SHORT_TASK_NAMES = "0.19.0", "The name of a Task object did not cover some constants of its code."
     NO_DEFAULT_TARGET = "0.19.0", "A configuration with neither a length nor a target made 1,000 rounds."
     STATIC_CONTACTS = "0.20.0", "A table of edges with their times was one static graph."
+    NO_NEWTON_FINISH = "0.20.0", "A default run had an absolute target, and no Newton steps finished it."
+    PARTS_BY_NAME = "0.20.0", "Folders of images with the same subfolders were classes, unless one was called train."
 
     def __init__(self, release: str, description: str):
         self.release = release

@@ -36,6 +36,10 @@ MODULE_CALL = 500e-6
 """PyTorch's overhead for one gradient of one agent."""
 SET_UP, SET_UP_PASSES = 0.02, 100
 """The price of an attempt's folder and record, and the passes over the data that its set-up takes."""
+NEWTON_GRADIENTS = 60
+"""A fit by Newton's method, with its set-up, costs about so many full gradients. A hard one costs far more."""
+NEWTON_FITS, UNNOTICED = 3, 0.2
+"""Gossip may cost as much as so many such fits, and these seconds."""
 
 
 class Prices(NamedTuple):
@@ -84,6 +88,11 @@ def _with_steps(setup: Setup, facts: Facts, steps: float) -> Prices:
         calls = 1 if has_kernel(setup.problem, estimator) else steps
         work = calls * CALL + drawn * entries * DRAWN_ENTRY
     return Prices(_messages(method, facts, facts.d) + work, gradient)
+
+
+def beside_newton(setup: Setup, facts: Facts) -> float:
+    """Return the seconds that gossip may take on a problem that Newton steps could solve."""
+    return UNNOTICED + NEWTON_FITS * NEWTON_GRADIENTS * on_problem(setup, facts).gradient
 
 
 def on_surrogate(method: Method, facts: Facts, model: Quadratics) -> Prices:

@@ -10,6 +10,8 @@ from decentral.data import load
 from decentral.errors import DataError
 from decentral.experiment.site_files import site_digests
 from decentral.preparation.common_data import stamp
+from decentral.storage.checkpoint import Checkpoint
+from tests.support.released_runs import FirstRound
 
 Image = pytest.importorskip("PIL.Image", reason="Pillow is not installed")
 
@@ -69,3 +71,36 @@ def test_the_parts_of_a_data_set_are_no_classes():
     with pytest.raises(DataError, match="parts has the parts test, train in place of classes: .* data.test"):
         load("file", path="parts")
     assert len(load("file", path="parts/train", test="parts/test").test[1]) == 1
+
+
+@pytest.mark.parametrize("second", [["ill", "well"], ["Ill", "Well"], ["ill"]])
+def test_parts_with_any_names_are_known_by_their_subfolders(second):
+    for name in ("training/ill", "training/well", *(f"held-out/{name}" for name in second)):
+        save(f"parts/{name}/a.png")
+    Path("parts/training/notes.txt").write_text("no image")
+    with pytest.raises(DataError, match='parts held-out, training in place of classes: .* data.reader = "0.20.0"'):
+        load("file", path="parts")
+    assert list(load("file", path="parts", reader="0.20.0").classes) == ["held-out", "training"]
+
+
+@pytest.mark.parametrize(
+    "names", [("cat/images", "dog/images"), ("cat/1", "cat/2", "dog/3"), ("cat/1", "cat/2", "dog/1", "dog/2", "dog")]
+)
+def test_classes_may_have_subfolders(names):
+    for name in names:
+        save(f"pets/{name}/a.png")
+    assert list(load("file", path="pets").classes) == ["cat", "dog"]
+
+
+def test_a_run_that_an_earlier_release_began_on_such_folders_goes_on(monkeypatch):
+    for name in ("ill/front", "ill/side", "well/front", "well/side"):
+        save(f"views/{name}/a.png", len(name))
+    job = {"graph": "path:2", "algorithm": "nids", "step_size": 0.1, "data": {"path": "views", "size": 1}}
+    with monkeypatch.context() as earlier:
+        earlier.setattr("decentral.data.rules.Rules.refuses_parts", False)
+        decentral.run(job | {"rounds": 2})
+    with pytest.raises(DataError, match="in place of classes"):
+        decentral.run(job | {"rounds": 4, "seed": 1})
+    monkeypatch.setattr(Checkpoint, "first_version", "0.20.0")
+    watch = FirstRound()
+    assert decentral.run(job | {"rounds": 4}, resume=True, watch=watch).rounds == 4 and watch.first == 2
