@@ -213,6 +213,8 @@ def _newton_finish(e: Experiment) -> Default | None:
 
 def allows_newton_steps(e: Experiment) -> bool:
     """Whether the run seeks the optimum of a smooth linear model on own data, and no earlier model."""
+    if e.network.intervening_key:  # They would undo what such a run is meant to show.
+        return False
     is_smooth = not problems.has_nonsmooth_term(e.problem)
     return is_smooth and _seeks_coefficients(e) and bool(e.target.keys() & set(ERRORS)) and not e.record.best
 

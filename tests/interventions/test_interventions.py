@@ -185,6 +185,17 @@ def test_a_run_measures_and_exports_only_the_honest_agents(tmp_path):
         decentral.coefficients(outcome, agent=1)
 
 
+def test_no_newton_steps_undo_an_attack(tmp_path):
+    keys = {
+        "data": (np.eye(4), np.linspace(0, 1, 4)),
+        "problem": "least-squares",
+        "algorithm": "lead",
+        "out": str(tmp_path),
+    }
+    assert decentral.configure(**keys).newton_finish
+    assert not decentral.configure(**keys, network={"noise": 0.1}).newton_finish
+
+
 @dataclass
 class Gradients(Intervention):
     def gradient(self, g, at):

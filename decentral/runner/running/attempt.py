@@ -203,7 +203,7 @@ class Attempt:
         if self.settings.newton_finish and ending.reason is not Reason.TARGET_REACHED:
             ending, self.x = newton_finish.finished(ledger, ending, x)
         elif not ledger.has_accurate_coefficients:  # An earlier test may have had other models.
-            ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.settings, self.setup, x)
+            ledger.has_accurate_coefficients = coefficient_error.is_accurate(self.settings, self.judge.setup, x)
         ledger.record.accurate = bool(ledger.has_accurate_coefficients)
         if ledger.record.accurate and ending.cause is Cause.INACCURATE:
             return Ending(Reason.TARGET_REACHED, ending.round)
