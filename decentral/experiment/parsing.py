@@ -201,7 +201,7 @@ def parse(
     if experiment.newton_finish and not defaults.allows_newton_steps(experiment):
         raise ConfigError(
             "newton_finish = true needs an exact method, a smooth linear model on your own data, a target on an error, "
-            "and no record.best: set it to false"
+            "and no record.best, delay, noise or intervention: set it to false"
         )
     if experiment.device != "cpu":
         devices.check(experiment.device)

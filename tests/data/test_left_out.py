@@ -99,9 +99,11 @@ def saved(table, kind, stem):
     return ".csv"
 
 
-def at_sites(data, count):
+def at_sites(data, count, samples=None):
     agents = {agent: str(agent) for agent in range(count)}
-    return sites.load(data, agents, [*agents], lambda summarize: list(summarize().values()), numbers=True)[0]
+    return sites.load(
+        data, agents, [*agents], lambda summarize: list(summarize().values()), numbers=True, samples=samples
+    )[0]
 
 
 def read(source, parts, **keys):
@@ -120,7 +122,7 @@ def read(source, parts, **keys):
         data = frames.get(source, lambda: {"path": "table" + saved(table, source, "table")})()
         job = decentral.configure(data=data | keys | {"intercept": False}, graph="complete:1", algorithm="nids")
         if source == "per rank":
-            found = at_sites(job.data, 1)
+            found = at_sites(job.data, 1, job.samples)
         else:
             found = decentral.data.load(**{key: job.data[key] for key in job.data.keys() - {"split", "weighting"}})
     return pd.DataFrame(found.X, columns=found.columns).assign(label=found.y)
