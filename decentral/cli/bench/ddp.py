@@ -1,6 +1,7 @@
 """Time, traffic and memory of a training step: `decentral.torch.join` against DistributedDataParallel and its hooks.
 
 The workload is a transformer of 12.6 M parameters with fused AdamW, on 128 tokens per rank.
+"join, default" is the call without further arguments.
 "join, common model" is a call for a narrow link: LT-ADMM-CC with eden:2, exchange="mean", parts=6 and delay=2.
 
 s/step  The median interval between the times at which the last rank ends consecutive steps, after a warm-up. No barrier separates

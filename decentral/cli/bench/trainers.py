@@ -24,6 +24,7 @@ ALONE, DDP, FP16, FOUR_BITS, POWER_SGD = "alone", "DDP", "DDP, fp16", "DDP, 4 bi
 COMPRESSED = {FOUR_BITS: 4, "DDP, 2 bits": 2}
 """The bits of the variants that use `compress`."""
 JOINS: dict[str, dict[str, Any]] = {
+    "join, default": {},
     "join, common model": {
         "algorithm": "lt-admm-cc",
         "compressor": "eden:2",

@@ -18,6 +18,7 @@ VARIANTS = [
     "DDP, 4 bits",
     "DDP, 2 bits",
     "DDP, PowerSGD",
+    "join, default",
     "join, common model",
     "join",
     "join, delay=True",
@@ -56,6 +57,7 @@ def test_two_ranks() -> None:
     sent = {name: row["MB sent/step"] / MODEL_MB for name, row in rows.items()}
     assert [sent[name] for name in VARIANTS[:3]] == pytest.approx([0, 1, 0.5])
     assert 0 < sent["DDP, PowerSGD"] < 0.1
+    assert sent["join, default"] == pytest.approx(2.375 / 32, rel=0.15)
     assert sent["join, common model"] == pytest.approx(2.375 / 32 / 6, rel=0.15)
     assert sent["join, primal-dual"] == pytest.approx(4.25 / 32, rel=0.1)
     assert 4.125 / 32 < sent["DDP, 4 bits"] < 5.125 / 32  # norms and biases are not quantized
