@@ -190,14 +190,15 @@ class Shift:
     def __init__(self, duals: list[Dual], spans: list[Span]):
         self._duals = duals
         self._values = [dual.value[span.entries] for dual, span in zip(duals, spans, strict=True)]
+        self._homes = {value.device for value in self._values}
         self._ranges = [(dual.parameter, span) for dual, span in zip(duals, spans, strict=True)]
         self._firsts = views.Kept[list[torch.Tensor | None]]()
 
     def apply(self, changes: list[torch.Tensor]) -> None:
         if not changes:
             return
-        pairs = zip(changes, self._values, strict=True)
-        changes = [change if change.device == value.device else change.to(value.device) for change, value in pairs]
+        if self._homes != {changes[0].device}:  # The changes are ranges of one row.
+            changes = [change.to(value.device) for change, value in zip(changes, self._values, strict=True)]
         torch._foreach_add_(self._values, changes)
         every = moments_of(self._duals)
         firsts = [moments.first for moments in every]

@@ -144,6 +144,7 @@ def _combination(places: tuple[Place, ...], device: torch.device) -> tuple[Tenso
     return torch.from_numpy(columns).to(device), torch.from_numpy(factors).to(device)
 
 
+@lru_cache(maxsize=1 << 13)
 def _hash(start: int) -> int:
     """Return the number that selects the signs on the sums of a chunk."""
     return crc32(b"%d" % start)
