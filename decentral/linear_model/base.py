@@ -44,7 +44,7 @@ COMPRESSOR = "quantize:8"
 TOLERANCE = 1e-7
 NEWTON = "newton"
 MAX_ROUNDS = 10_000
-MAY_DIFFER = ("ranks", "random_state", "solver", "n_jobs", "verbose", "copy_X")
+MAY_DIFFER = ("ranks", "random_state", "solver", "verbose", "copy_X")
 """The parameters in which the ranks need not agree."""
 ALLOWANCES = (callers.OWN_PREPROCESSING, overlap.SHARED_ROWS)
 

@@ -35,7 +35,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
     It takes the parameters of scikit-learn 1.10, and their defaults except for `tol` and `max_iter`, which measure other things here.
 
     Args:
-        penalty: Only "l2" is supported.
         alpha: The strength of the penalty. 0 gives no penalty.
         C: The inverse of `alpha`, which scikit-learn 1.10 has deprecated. Give only one of the two.
         l1_ratio: Only 0 and None are supported.
@@ -51,7 +50,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             and at most half, to Newton steps. A fit that has not converged gives a `ConvergenceWarning`.
         random_state: The seed of the minibatches and of the compressor, which rank 0 gives. None stands for 0.
         solver: It has no effect. "liblinear" is refused, because its optimum is another.
-        n_jobs: It has no effect.
         verbose: It has no effect.
         warm_start: Whether `algorithm="newton"` starts from the last fit on rank 0, if that has the same classes and number
             of features, and a smaller gradient than zero has. Other algorithms always start from zero.
@@ -94,10 +92,9 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
 
     def __init__(
         self,
-        penalty: str = "l2",
         *,
         alpha: float = 1.0,
-        C: float | Literal["deprecated"] | None = DEPRECATED,
+        C: float | Literal["deprecated"] = DEPRECATED,
         l1_ratio: float | None = 0.0,
         dual: bool | Literal["deprecated"] = DEPRECATED,
         fit_intercept: bool = True,
@@ -107,7 +104,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         max_iter: int | None = MAX_ROUNDS,
         random_state: Any = None,
         solver: str = "auto",
-        n_jobs: int | None = None,
         verbose: int = 0,
         warm_start: bool = False,
         standardize: bool = False,
@@ -118,7 +114,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         compressor: str | dict[str, Any] = COMPRESSOR,
         ranks: Any = None,
     ):
-        self.penalty = penalty
         self.alpha = alpha
         self.C = C
         self.l1_ratio = l1_ratio
@@ -130,7 +125,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self.max_iter = max_iter
         self.random_state = random_state
         self.solver = solver
-        self.n_jobs = n_jobs
         self.verbose = verbose
         self.warm_start = warm_start
         self.standardize = standardize
@@ -140,6 +134,12 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         self.algorithm = algorithm
         self.compressor = compressor
         self.ranks = ranks
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """A pickled model may have None for the default of `C`."""
+        super().__setstate__(state)
+        if self.C is None:
+            self.C = DEPRECATED
 
     def fit(self, X: Any, y: Any, sample_weight: Any = None) -> Self:
         """Fit the model to the rows of all ranks. Under MPI, all of `ranks` must call this.
@@ -203,7 +203,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
             return coef, intercept
         renumbered = np.maximum(np.cumsum(is_fitted) - 1, 0)
         rows = Rows(rows.X, renumbered[rows.y], rows.weights)
-        penalty = float(self.alpha) if self.C is None or _is_default(self.C) else 1 / float(self.C)
+        penalty = float(self.alpha) if _is_default(self.C) else 1 / float(self.C)
         if start is not None:
             start = start - start.mean(axis=0) if count > 2 else np.diff(start, axis=0)
         if count > 2:
@@ -223,7 +223,7 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         super()._check_parameters()
         if not isinstance(self.alpha, Real) or not 0 <= self.alpha < math.inf:
             raise EstimatorError(f"alpha = {self.alpha!r}: give a finite number, at least 0")
-        if self.C is not None and not _is_default(self.C):
+        if not _is_default(self.C):
             if not isinstance(self.C, Real) or not self.C > 0:
                 raise EstimatorError(f"C = {self.C!r}: give a positive number, or numpy.inf for no penalty")
             if self.alpha != 1:
@@ -241,8 +241,6 @@ class LogisticRegression(ClassifierMixin, LinearEstimator):  # type: ignore[misc
         scaling = self.intercept_scaling
         if not _is_default(scaling) and not (isinstance(scaling, Real) and scaling > 0):
             raise EstimatorError(f"intercept_scaling = {scaling!r}: give a positive number, or leave it out")
-        if self.penalty != "l2":
-            raise EstimatorError(f'penalty = {self.penalty!r} is not supported: give "l2", and for no penalty alpha=0')
         if self.l1_ratio not in (0, None):
             raise EstimatorError(f"l1_ratio = {self.l1_ratio!r} is not supported, because the penalty is l2: give 0")
         if self.solver == "liblinear":

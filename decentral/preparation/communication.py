@@ -19,7 +19,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.networks.tensors import import_torch, share_with_torch
 from decentral.preparation import checks
-from decentral.releases import Former
 from decentral.timing.rates import Rates
 
 if TYPE_CHECKING:
@@ -84,13 +83,6 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
         log.warning(graph.note)
     if graph.own_weights and not has_chosen_weights:
         log.warning(f'{graph.name} is a mixing matrix. To use its weights, leave out graph.weights = "metropolis"')
-    matrix = isinstance(e.graph.weights, dict) and "matrix" in e.graph.weights
-    if graph.order == "natural" and "order" not in e.graph.params and (matrix or e.faults) and not e.gone:
-        log.warning(
-            f"{'graph.weights' if matrix else 'faults'} refers to agents by number. The nodes of {graph.name} are numbered in "
-            f"natural order, and version {Former.FIRST_READERS.release} sorted them as text: "
-            'set graph.params.order = "natural" or "text"'
-        )
 
 
 def neighborhood(

@@ -61,6 +61,18 @@ def test_estimators_predict_and_fit_again(release):
 
 
 @pytest.mark.slow
+def test_an_estimator_that_was_pickled_with_none_for_c_fits_again():
+    """That was the default of 0.19.0, whose archived estimators all have a number."""
+    from decentral.linear_model import LogisticRegression
+
+    X, y = np.arange(12.0)[:, None], np.arange(12) % 3 == 0
+    model = LogisticRegression(alpha=2, algorithm="newton")
+    expected_coef = model.fit(X, y).coef_
+    vars(model).update(C=None, penalty="l2", n_jobs=None)
+    assert np.array_equal(pickle.loads(pickle.dumps(model)).fit(X, y).coef_, expected_coef)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.4.0", "0.9.0"])
 def test_a_whole_model_that_was_saved_after_compress_loads_and_keeps_compressing(release):
     import torch

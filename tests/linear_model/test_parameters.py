@@ -30,7 +30,7 @@ def test_all_parameters_of_a_model_of_scikit_learn_can_be_passed(ours, theirs):
     assert np.linalg.norm(model.coef_ - exact.coef_) < 1e-2 * np.linalg.norm(exact.coef_)
 
 
-@pytest.mark.parametrize("keys", [{"C": None}, {"dual": False}, {"intercept_scaling": 10}, {"warm_start": True}])
+@pytest.mark.parametrize("keys", [{"dual": False}, {"intercept_scaling": 10}, {"warm_start": True}])
 def test_values_that_do_not_change_a_first_fit(keys):
     plain = LogisticRegression(alpha=2, algorithm="newton").fit(X, LABELS)
     assert np.array_equal(LogisticRegression(alpha=2, algorithm="newton", **keys).fit(X, LABELS).coef_, plain.coef_)
@@ -39,6 +39,7 @@ def test_values_that_do_not_change_a_first_fit(keys):
 @pytest.mark.parametrize(
     ("model", "keys", "message"),
     [
+        (LogisticRegression, {"C": None}, "C = None: give a positive number"),
         (LogisticRegression, {"dual": True}, "dual = True is not supported.*leave it out"),
         (LogisticRegression, {"intercept_scaling": 0}, "intercept_scaling = 0: give a positive number"),
         (LogisticRegression, {"warm_start": "yes"}, "warm_start = 'yes': give True or False"),

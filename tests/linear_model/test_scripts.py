@@ -27,8 +27,8 @@ CONFIGURATION_KEY = re.compile(r"\b(data|problem|record)\.[a-z]|rounds = |max_ro
 
 def test_parameters_without_an_effect_keep_the_bits():
     usual = LogisticRegression().fit(X, CLASSES).coef_
-    keys = {"solver": "saga", "n_jobs": -1, "verbose": 1, "l1_ratio": 0, "max_iter": None, "random_state": 0}
-    assert np.array_equal(LogisticRegression("l2", **keys).fit(X, CLASSES).coef_, usual)
+    keys = {"solver": "saga", "verbose": 1, "l1_ratio": 0, "max_iter": None, "random_state": 0}
+    assert np.array_equal(LogisticRegression(**keys).fit(X, CLASSES).coef_, usual)
     seeded = LogisticRegression(random_state=1).fit(X, CLASSES).coef_
     assert not np.array_equal(seeded, usual) and np.allclose(seeded, usual, atol=1e-5)
     assert Ridge(copy_X=False, solver="lsqr", random_state=np.random.RandomState(0)).fit(X, CLASSES).n_iter_ > 0
@@ -37,8 +37,6 @@ def test_parameters_without_an_effect_keep_the_bits():
 @pytest.mark.parametrize(
     "keys",
     [
-        {"penalty": "l1"},
-        {"penalty": None},
         {"l1_ratio": 0.5},
         {"solver": "liblinear"},
         {"solver": "lbgfs"},
