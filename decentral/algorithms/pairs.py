@@ -149,8 +149,8 @@ class Pairs(InnerDual):
     origin: ClassVar[str] = "ours"
     changing: ClassVar[bool] = True
     matchings: ClassVar[bool] = True
-    sequential_messages: ClassVar[int] = 2
     """It cycles through matchings. They depend on the agents' numbering, and an agent that skips rounds could miss one every time."""
+    sequential_messages: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("adamw", "moniqua", "swarm-sgd", "fspda", "matcha")
     step_units: ClassVar[tuple[str, ...] | None] = ()
 

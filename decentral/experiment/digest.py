@@ -24,7 +24,10 @@ POOLED: Final = "pooled"
 OBJECTIVES = (problems.AUTO, POOLED, BENCHMARK)
 """The values of data.objective; see `own_data`."""
 BY_FORMAT: Final = Former.OBJECTIVE_BY_FORMAT.release
-"""The stored objective of a run that began with that behavior on a user's data; see `meanings`."""
+"""The objective of a stored run whose defaults depended on the format of the user's data; see `meanings`.
+
+Stored configurations and digests spell it as a release number, so its value must stay.
+"""
 ONCE_IMPLIED = (("encoding", "cp1252"), ("encoding", "utf-16"), ("spelling", "exact"))
 """Parameters of a graph file that earlier releases applied unasked. They stay out of the digest, so such runs keep their folders."""
 

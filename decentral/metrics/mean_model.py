@@ -20,7 +20,7 @@ from decentral.algorithms.abilities import evaluates_common, has_one_model
 from decentral.algorithms.base import compressor_of
 from decentral.neighborhood.coded_mean import CodedMean, column_ranges, encodable, rounded_mean
 from decentral.problems import sides
-from decentral.problems.sides import beside, is_on_device, on_host
+from decentral.problems.sides import is_on_device, on_host, on_side_of
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -97,7 +97,7 @@ class Averaging:
             sums = x[:, :, piece].sum(axis=1, dtype=out.dtype)
             if self.hood.ranks > 1:
                 sums = self.hood.sum(on_host(sums))
-            out[:, piece] = beside(sums, out)
+            out[:, piece] = on_side_of(sums, out)
             out[:, piece] /= self.hood.graph.n_agents
 
     def exact(self, x: Agents, out: Array, may_agree: bool) -> None:
@@ -107,7 +107,7 @@ class Averaging:
         for piece in _pieces(x.shape[1]):
             rows = x[:, piece] if is_on_device(out) else hood.take(x[:, piece])
             if not agree:
-                out[:, piece] = beside(hood.exact_mean(rows), out)
+                out[:, piece] = on_side_of(hood.exact_mean(rows), out)
             elif x.dtype == np.float32:
                 out[:, piece] = rows[:1]
             else:  # A sum of equal numbers is rounded in float64.
@@ -126,7 +126,7 @@ class Averaging:
             self._is_start_common = self.hood._is_common(self.start)
         if not self._is_start_common:
             return None
-        estimate = beside(np.array(self.start[:1], x.dtype), x)
+        estimate = on_side_of(np.array(self.start[:1], x.dtype), x)
         spread = self._spread(x, estimate)
         if not spread < LARGEST_SPREAD:
             return None
@@ -146,7 +146,7 @@ class Averaging:
         hood = self.hood
         agents = hood.graph.n_agents
         purpose = Purpose.TEST + 16 * number
-        own_agents = beside(hood.agents, x)
+        own_agents = on_side_of(hood.agents, x)
         for index, piece in enumerate(_pieces(x.shape[1])):
             differences = encodable(x[:, piece] - estimate[:, piece])
             payloads = compressor.encode(differences, Key(hood.seed, purpose, k, own_agents, index))
@@ -171,7 +171,7 @@ def distances_from(x: Array, points: Array) -> Array:
     """Return `squared_distances` (K,) of snapshots (K, n, d), each from its own point (K, d)."""
     if not is_on_device(x):
         return np.array(list(map(squared_distances, x, points)))
-    points = beside(points, x)[:, None]
+    points = on_side_of(points, x)[:, None]
     total = np.zeros(len(x))
     for piece in sides.blocks(x.shape[2], sides.DEVICE_BLOCK // (x.shape[0] * x.shape[1])):
         apart = np.subtract(x[..., piece], points[..., piece], dtype=np.float64)

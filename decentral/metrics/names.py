@@ -46,7 +46,7 @@ TEST_GROUPS = ("test", "test_agents", "test_worst")
 OF_MEAN = ("grad_norm_sq", "consensus", "gap", "loss", "error_rate")
 """The metrics that need x̄, besides those on the test set."""
 COMPRESSION_ERROR = "compression_error"
-TOLD = {
+HELD_BY_STATE = {
     "total_error": 'only "sa-pef" and "ef" keep it. Every method has "compression_error"',
     "energy": 'only "sa-pef" and "ef" keep it, with the compressor "cwmp"',
 }

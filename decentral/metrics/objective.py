@@ -13,7 +13,7 @@ from decentral.metrics.suspects import suspects
 from decentral.problems.base import Problem
 from decentral.problems.on_device import OnDevice
 from decentral.problems.pooled import objective
-from decentral.problems.sides import beside, blocks, is_on_device, on_host, row_dots, rows_at
+from decentral.problems.sides import blocks, is_on_device, on_host, on_side_of, row_dots, rows_at
 from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
@@ -158,7 +158,7 @@ class Objective:
         for batch in blocks(len(numbers), len(room)):
             points = room[: batch.stop - batch.start]
             own = np.flatnonzero(is_own[batch])
-            places = beside(snapshots[batch][own], x), beside(local_rows[batch][own], x)
+            places = on_side_of(snapshots[batch][own], x), on_side_of(local_rows[batch][own], x)
             for at in range(0, d, COLUMNS):
                 piece = np.zeros_like(points[:, at : at + COLUMNS], x.dtype)
                 piece[own] = on_host(x[*places, at : at + COLUMNS])

@@ -11,7 +11,7 @@ from decentral.metrics.mean_model import distances_from
 from decentral.metrics.names import tests_agents, tests_mean
 from decentral.metrics.objective import Objective
 from decentral.metrics.running_statistics import RunningStatistics
-from decentral.problems.sides import beside, is_on_device
+from decentral.problems.sides import is_on_device, on_side_of
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def with_statistics(x: Array, statistics: RunningStatistics) -> Array:
     if not statistics.size or not is_on_device(x):
         return statistics.appended(x)
     rows = np.array([statistics.snapshot(index) for index in range(len(x))], x.dtype)
-    return np.concatenate((x, beside(rows, x)), axis=2)
+    return np.concatenate((x, on_side_of(rows, x)), axis=2)
 
 
 def _mean_and_worst(name: str, values: Array, hood: Neighborhood, is_maximized: bool) -> dict[str, Array]:

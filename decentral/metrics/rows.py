@@ -15,13 +15,13 @@ from decentral.kinds import kind_of
 from decentral.kinds.base import Evaluator
 from decentral.metrics import of_agents, of_mean, of_state, own_metrics
 from decentral.metrics.mean_model import Travel
-from decentral.metrics.names import COMPRESSION_ERROR, GAPS, METRICS, TOLD, WORST
+from decentral.metrics.names import COMPRESSION_ERROR, GAPS, HELD_BY_STATE, METRICS, WORST
 from decentral.metrics.objective import Objective
 from decentral.metrics.of_agents import with_statistics
 from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.snapshots import Snapshot, Snapshots
 from decentral.metrics.sums import Sums
-from decentral.problems.sides import beside, is_on_device, on_host, rows_at
+from decentral.problems.sides import is_on_device, on_host, on_side_of, rows_at
 from decentral.state import Agents, Array
 from decentral.storage.records import Row
 
@@ -121,12 +121,12 @@ class Metrics:
     @property
     def reads_only_models(self) -> bool:
         """Whether `take` only copies the models, and so need not wait for a device."""
-        reads_more = self.reads_state or self.statistics.size or TOLD.keys() & self.names
+        reads_more = self.reads_state or self.statistics.size or HELD_BY_STATE.keys() & self.names
         return not reads_more and self.shared.travel is Travel.SUM
 
     def lacking(self, state: Any) -> dict[str, str]:
         """Return the metrics that cannot be recorded for a method with this state, each with the reason."""
-        reasons = {name: TOLD[name] for name in TOLD if getattr(state, name, None) is None}
+        reasons = {name: HELD_BY_STATE[name] for name in HELD_BY_STATE if getattr(state, name, None) is None}
         if self.is_isolated:
             reasons["error_rate"] = 'its agents have no common model. "test_error" measures their own'
         if self.objective.f_star is None:
@@ -146,8 +146,8 @@ class Metrics:
         COLLECTIVE if a metric `reads_state`.
         """
         hood = self.traffic
-        sums = dict.fromkeys(TOLD, np.nan)
-        for name in TOLD:
+        sums = dict.fromkeys(HELD_BY_STATE, np.nan)
+        for name in HELD_BY_STATE:
             if name in self.names and getattr(state, name, None) is not None:
                 sums[name] = float(hood.take(getattr(state, name)).sum(dtype=np.float64))
         sums |= {"gradients": evaluations.sum(), "wire_bytes": hood.wire_bytes, "ideal_bits": hood.ideal_bits}
@@ -193,7 +193,7 @@ class Metrics:
                 self._compare_final(mean[-1:], with_statistics(x, self.statistics)[-1:])
         self._sums.finish()
         self.beyond = totals["beyond"]
-        for name in TOLD:
+        for name in HELD_BY_STATE:
             if not np.isnan(totals[name]).any():
                 columns[name] = totals[name] / self.traffic.graph.n_agents
 
@@ -215,7 +215,7 @@ class Metrics:
         statistics = self.statistics.snapshot(index)
         if statistics is None:
             return x
-        return np.concatenate((x, beside(statistics, x)), axis=1)
+        return np.concatenate((x, on_side_of(statistics, x)), axis=1)
 
     def _totals(self, snapshots: list[Snapshot], x: Array, limit: float) -> dict[str, Array]:
         """Return the columns (K,) of the snapshots' `sums` and "beyond". `Sums.finish` sums them over the ranks."""

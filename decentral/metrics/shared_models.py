@@ -12,7 +12,7 @@ from decentral.metrics.running_statistics import RunningStatistics
 from decentral.metrics.snapshots import Snapshot, saves_memory
 from decentral.problems.base import Problem
 from decentral.problems.neural import masked_entries, restore_masked
-from decentral.problems.sides import beside, is_on_device, on_host
+from decentral.problems.sides import is_on_device, on_host, on_side_of
 from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class SharedModels:
         """Return the method's common model (1, d) after k rounds beside x, if that stands for the mean. COLLECTIVE."""
         if self.travel is not Travel.COMMON:
             return None
-        common = beside(state.common[:1], x)
+        common = on_side_of(state.common[:1], x)
         sends_last_cycle = k == self.last_round and self.last_cycle is not None
         masked = masked_entries(self.problem, x[:1])
         if copy or sends_last_cycle or masked:
@@ -136,7 +136,7 @@ class SharedModels:
             dtype = self.hood.dtype
         models = empty((count, self.problem.d + self.statistics.size), dtype)
         if self.statistics.size:
-            models[:, self.problem.d :] = beside(self.statistics.pooled()[-count:], models)
+            models[:, self.problem.d :] = on_side_of(self.statistics.pooled()[-count:], models)
         return models
 
     def _average(self, x: Array, snapshots: list[Snapshot]) -> Mean:
@@ -156,7 +156,7 @@ class SharedModels:
             return Mean(models, k, is_exact=False)
         if self.travel is Travel.SUM and not (self.saves_memory and is_last):
             if self.saves_memory and self.hood._is_common(x[0]):
-                parameters[...] = beside(x[:, 0], parameters)
+                parameters[...] = on_side_of(x[:, 0], parameters)
             else:
                 self._averaging.summed(x, parameters)
             return Mean(models, k, is_exact=False)

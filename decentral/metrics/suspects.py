@@ -14,7 +14,7 @@ import numpy as np
 
 from decentral.metrics.snapshots import room_for
 from decentral.problems.base import Problem
-from decentral.problems.sides import beside, on_host
+from decentral.problems.sides import on_host, on_side_of
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ def _deviations(objective: Objective, x: Agents) -> tuple[Array, Array, Array]:
     """Return x̄, the δ_i of the local agents, and ‖δ_i‖ of all agents. COLLECTIVE."""
     hood = objective.hood
     mean = hood.sum(on_host(x.sum(axis=0, dtype=np.float64))) / hood.graph.n_agents
-    deviations = x - beside(mean, x)
+    deviations = x - on_side_of(mean, x)
     distances = np.zeros(hood.graph.n_agents)
     distances[hood.agents] = on_host(np.linalg.norm(deviations, axis=1))
     return mean, deviations, hood.sum(distances)
@@ -88,8 +88,8 @@ def _expansion(objective: Objective, mean: Array, deviations: Array, step: float
     points = np.vstack([mean, mean + step * np.eye(d)])
     batches = np.split(points, range(room_for(d), d + 1, room_for(d)))
     gradients = np.vstack([objective.gradients(batch) for batch in batches])
-    gradient = beside(gradients[0], deviations)
-    changes = deviations @ beside((gradients[1:] - gradients[0]) / step, deviations)
+    gradient = on_side_of(gradients[0], deviations)
+    changes = deviations @ on_side_of((gradients[1:] - gradients[0]) / step, deviations)
     losses = objective.training_loss(mean[None]) + ((gradient + changes / 2) * deviations).sum(axis=1)
     return on_host(np.stack([losses, np.linalg.norm(gradient + changes, axis=1)]))  # type: ignore[no-any-return]
 

@@ -16,7 +16,7 @@ from decentral.networks.array_problem import TorchModule
 from decentral.networks.task_problem import TaskProblem
 from decentral.networks.tensors import import_torch
 from decentral.problems.on_device import OnDevice
-from decentral.problems.sides import beside, on_host, rows_at
+from decentral.problems.sides import on_host, on_side_of, rows_at
 from decentral.state import Array
 
 SAMPLES = 128
@@ -48,7 +48,7 @@ def count_batches(problem: Any, model: Array) -> list[int]:
 
 def _losses_of_arrays(problem: Any, own: slice, model: Array) -> list[Losses]:
     rows = own.start + np.random.default_rng(0).permutation(own.stop - own.start)[:SAMPLES]
-    point = beside(model[None], problem.X)
+    point = on_side_of(model[None], problem.X)
     pairs = []
     for batch in np.array_split(rows, math.ceil(len(rows) / ARRAY_BATCH)):
         X, y = rows_at(problem.X, batch), on_host(rows_at(problem.y, batch))

@@ -22,7 +22,7 @@ from decentral.networks.task_steps import Steps
 from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData
 from decentral.problems.neural import NeuralProblem, Segment, Step
-from decentral.problems.sides import beside, is_on_device
+from decentral.problems.sides import is_on_device, on_side_of
 from decentral.random import Key, Purpose, minibatches
 from decentral.registry import named
 from decentral.roles import Hashed, Role
@@ -433,7 +433,7 @@ class TaskProblem(NeuralProblem):
             losses[k] += self._loss(i, points[k], own)
             if i > 0:
                 gradients[k] += own
-        return beside(losses, points), gradients
+        return on_side_of(losses, points), gradients
 
 
 def _weighted(terms: list[Term], losses: list[Any]) -> list[Any]:

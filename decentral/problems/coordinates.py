@@ -20,7 +20,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.problems.sides import beside
+from decentral.problems.sides import on_side_of
 from decentral.state import Array
 
 MOST_ROTATED = 2048
@@ -154,7 +154,7 @@ class DeviceCoordinates(Coordinates):
         self._moved = Coordinates(**{name: device.give(array) for name, array in coordinates.arrays().items()})
 
     def samples(self, X: Array) -> Array:
-        return beside(self._moved.samples(beside(X, self._moved.basis)), X)
+        return on_side_of(self._moved.samples(on_side_of(X, self._moved.basis)), X)
 
 
 def _completed(columns: Array) -> Array:

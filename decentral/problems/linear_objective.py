@@ -15,7 +15,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.problems import leader, sides
 from decentral.problems.coordinates import FLAT, LEAST_BLOCK, Coordinates, assumed_curvature
 from decentral.problems.expansion import Expansion
-from decentral.problems.sides import beside, on_host
+from decentral.problems.sides import on_host, on_side_of
 from decentral.problems.sparse_coordinates import AnyCoordinates, SparseCoordinates
 from decentral.state import Array
 
@@ -71,7 +71,7 @@ class Sums:
 
     def gradient(self, model: Array) -> Array:
         """Return the gradient of the mean loss."""
-        model = self._model = beside(model, self._targets)
+        model = self._model = on_side_of(model, self._targets)
         self._expansions = []
         total = np.zeros_like(model)
         for block in self.blocks:
@@ -81,7 +81,7 @@ class Sums:
         return self._mean(total)
 
     def hessian_times(self, direction: Array) -> Array:
-        direction = beside(direction, self._targets)
+        direction = on_side_of(direction, self._targets)
         total = np.zeros_like(direction)
         for block, expansion in zip(self.blocks, self._expansions, strict=True):
             self._add(total, block.weighted(expansion.change(self._scores(direction, block))), block.X)
@@ -115,7 +115,7 @@ class Sums:
         """Return the largest relative change of a score by a step, and the largest change of unsaturated log-odds."""
         of_ranks = np.zeros((self.ranks.size, 2))
         own = of_ranks[self.ranks.rank]
-        step = beside(step, self._targets)
+        step = on_side_of(step, self._targets)
         for block in self.blocks:
             changes = self._magnitudes(step, block)
             scores = self._magnitudes(self._model, block)

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from decentral.problems.sides import beside
+from decentral.problems.sides import on_side_of
 from decentral.state import Array
 
 PASSES = ("evaluate", "loss_sums", "_own_losses", "error_rate", "judge", "hessian")
@@ -22,10 +22,10 @@ class OnDevice:
 
     def _call(self, method: Any, points: Array, *samples: Array) -> Any:
         there = self.problem.ptr
-        result = method(beside(points, there), *(beside(array, there) for array in samples))
+        result = method(on_side_of(points, there), *(on_side_of(array, there) for array in samples))
         if isinstance(result, tuple):
-            return tuple(beside(array, points) for array in result)
-        return beside(result, points)
+            return tuple(on_side_of(array, points) for array in result)
+        return on_side_of(result, points)
 
     def some(self, who: Array) -> OnDevice:
         return OnDevice(self.problem.some(who))

@@ -20,7 +20,7 @@ def on_host(a: Any) -> Any:
     return a.get() if is_on_device(a) else a
 
 
-def beside(a: Array, other: Any) -> Array:
+def on_side_of(a: Array, other: Any) -> Array:
     """Return the array `a` on the side of `other`."""
     if not is_on_device(other):
         return on_host(a)  # type: ignore[no-any-return]
@@ -34,7 +34,7 @@ def rows_at(a: Array, index: Array) -> Array:
     step = int(index[1] - index[0]) if len(index) > 1 else 1
     if len(index) and step > 0 and (np.diff(index) == step).all():
         return a[int(index[0]) : int(index[-1]) + 1 : step]
-    return a[beside(index, a)]
+    return a[on_side_of(index, a)]
 
 
 def row_dots(a: Array, b: Array) -> Array:

@@ -34,10 +34,10 @@ class Tiles:
         rows = np.zeros(ptr[-1] * height, np.int64)
         rows[places] = np.arange(len(X))
         rows = np.maximum.accumulate(rows)  # The padding repeats an agent's last sample.
-        self.rows = sides.beside(rows.reshape(-1, height), X)
-        self.places = sides.beside(places, X)
-        self.owners = sides.beside(np.repeat(np.arange(self.agents), counts), X)
-        self.ptr = sides.beside(ptr, X)
+        self.rows = sides.on_side_of(rows.reshape(-1, height), X)
+        self.places = sides.on_side_of(places, X)
+        self.owners = sides.on_side_of(np.repeat(np.arange(self.agents), counts), X)
+        self.ptr = sides.on_side_of(ptr, X)
 
     def _blocks(self, outputs: int) -> list[slice]:
         count, height = self.rows.shape

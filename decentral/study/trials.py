@@ -48,7 +48,7 @@ from decentral.storage.folder import Lock, busy, now
 from decentral.storage.recorder import unwritable
 from decentral.storage.run_record import RunRecord
 from decentral.study import moves
-from decentral.study.workers import continued, over, record_error
+from decentral.study.workers import continued, final_status, record_error
 
 BEYOND, LEAST = 4, 2000
 """The best trial is validated for BEYOND times its rounds to the target, at least LEAST, and at most the configured rounds."""
@@ -714,7 +714,7 @@ def ran(e: Experiment) -> Run:
             raise
         except (Exception, SystemExit) as error:
             record_error(e, error, begun)
-            if not over(e, begun):
+            if not final_status(e, begun):
                 raise
             return Run.read(e.folder)
         raise_for(outcome.signal)

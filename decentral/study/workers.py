@@ -108,9 +108,9 @@ def work_off(
         while True:
             for w, process in processes.items():
                 if process.exitcode is not None and current_run[w] != LEFT and not stopped:
-                    if not over(runs[current_run[w]], begun):
+                    if not final_status(runs[current_run[w]], begun):
                         record_failure(NamedRun(runs[current_run[w]]), _death(process.exitcode))
-                    if over(runs[current_run[w]], begun):  # else a new worker would die of the same run
+                    if final_status(runs[current_run[w]], begun):  # else a new worker would die of the same run
                         start(w)
             alive = [process.sentinel for process in processes.values() if process.is_alive()]
             looked_at = time.monotonic()
@@ -127,10 +127,10 @@ def work_off(
 
 
 def _remove_ended(left: dict[int, Experiment], begun: str) -> Counter[str]:
-    """Remove the runs that are `over`, and count them by status."""
+    """Remove the runs that have a `final_status`, and count them by it."""
     ended: Counter[str] = Counter()
     for i, e in list(left.items()):
-        if status := over(e, begun):
+        if status := final_status(e, begun):
             ended[status] += 1
             del left[i]
     return ended
@@ -203,7 +203,7 @@ def _death(status: int) -> str:
     return f"its process was killed by {signal.Signals(-status).name}{hint}"
 
 
-def over(e: Experiment, begun: str) -> str:
+def final_status(e: Experiment, begun: str) -> str:
     """Return the final status of a run, "refused", "stopped early", or "" if it must be executed.
 
     A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
@@ -225,7 +225,7 @@ def over(e: Experiment, begun: str) -> str:
 
 def record_error(e: Experiment, error: BaseException, begun: str) -> None:
     """Record that a run has raised this error, unless it has ended since the time `begun`, or another process has it."""
-    if over(e, begun) or busy(e.folder):
+    if final_status(e, begun) or busy(e.folder):
         return
     if isinstance(error, DecentralError):
         record_failure(NamedRun(e), str(error), refused=not (folder_in_use(e.folder) / "trace.csv").exists())
@@ -326,7 +326,7 @@ def _work(order: Sequence[int], runs: Sequence[Experiment], current_run: Any, w:
             if os.getppid() != parent:
                 return
             current_run[w] = i
-            if not over(runs[i], begun) and not busy(runs[i].folder):
+            if not final_status(runs[i], begun) and not busy(runs[i].folder):
                 _execute(runs[i], begun)
     finally:
         current_run[w] = LEFT

@@ -22,7 +22,7 @@ from decentral.estimators import Full, Oracle
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix, mixing
 from decentral.loop import Setup, rounds
-from decentral.metrics.names import TOLD
+from decentral.metrics.names import HELD_BY_STATE
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.neighborhood.exchange import Exchange, Messages
 from decentral.neighborhood.unreliable import Unreliable
@@ -419,7 +419,7 @@ def _overlap(method: Any, case: Case, count: int) -> list[str]:
         seen = []
         for k, state in rounds(setup, complete=complete):
             # A run records these without waiting for the exchange.
-            arrays = {name: a for name, a in _arrays(state).items() if k == count or name in ("x", *TOLD)}
+            arrays = {name: a for name, a in _arrays(state).items() if k == count or name in ("x", *HELD_BY_STATE)}
             if not hood.will_send:
                 arrays["bytes"] = np.array(hood.wire_bytes)
             arrays["gradients"] = setup.oracle.evaluations

@@ -22,7 +22,7 @@ from copy import copy
 
 import numpy as np
 
-from decentral.problems.sides import beside, is_on_device
+from decentral.problems.sides import is_on_device, on_side_of
 from decentral.state import Array
 
 DIRECTIONS, MOST_ENTRIES = (16, 128), 1 << 20
@@ -59,7 +59,7 @@ class GradientBound:
         self._directions, self._products = np.split(stored[2:], 2)  # U and U H
         self._on_device: GradientBound | None = None
 
-    def beside(self, points: Array) -> GradientBound:
+    def on_side_of(self, points: Array) -> GradientBound:
         """Return the bound with its arrays on the side of these points. It is valid until the next `learn`."""
         if not is_on_device(points):
             return self
@@ -67,7 +67,7 @@ class GradientBound:
             self._on_device = copy(self)
             for name, value in vars(self).items():
                 if isinstance(value, np.ndarray):
-                    setattr(self._on_device, name, beside(value, points))
+                    setattr(self._on_device, name, on_side_of(value, points))
         return self._on_device
 
     def stored(self) -> Array:

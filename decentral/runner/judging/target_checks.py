@@ -191,13 +191,13 @@ class TargetChecks:
         assert self._bound is not None
         if self._metric in WORST.values():
             return self.hood.max(on_host(self._bounds_of_agents(x).max(axis=1)))
-        own_sums = on_host(self._bound.beside(x).projections(x).sum(axis=1))
+        own_sums = on_host(self._bound.on_side_of(x).projections(x).sum(axis=1))
         of_mean = self.hood.sum(own_sums) / self.hood.graph.n_agents
         return self._bound.values(of_mean)
 
     def _bounds_of_agents(self, x: Array) -> Array:
         assert self._bound is not None
-        bound = self._bound.beside(x)
+        bound = self._bound.on_side_of(x)
         return bound.values(bound.projections(x))
 
     def _meets_target(self, k: int, x: Agents) -> bool:

@@ -25,7 +25,7 @@ from decentral.neighborhood.error_tally import ErrorTally
 from decentral.neighborhood.stragglers import Patience
 from decentral.preparation.prepare import closed_on_error
 from decentral.problems.neural import masked_entries, restore_masked
-from decentral.problems.sides import beside
+from decentral.problems.sides import on_side_of
 from decentral.runner.judging import coefficient_error, newton_finish
 from decentral.runner.judging.final_checks import End
 from decentral.runner.judging.health import finite
@@ -361,7 +361,7 @@ class Attempt:
             self._sent_by_this = Sent(hood.wire_bytes, hood.ideal_bits)
         x = self._models_for_row()
         if self.k == 0 and getattr(self.setup.method, "warm_start", False):
-            x = beside(self.setup.of_honest(self.setup.start), x)  # The curves of all methods begin at x0.
+            x = on_side_of(self.setup.of_honest(self.setup.start), x)  # The curves of all methods begin at x0.
         if self._takes_snapshot(self.k):
             self._take_row(x)
         return x

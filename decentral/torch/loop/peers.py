@@ -21,7 +21,7 @@ from decentral.torch.loop import joining
 from decentral.torch.loop.averaging import MeanInPlace, mean_model
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks import sharded_optimizers
-from decentral.torch.loop.choice import defaults_migration as releases
+from decentral.torch.loop.choice import defaults_migration
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options, checked_interval, normalizes_steps
 from decentral.torch.loop.core import patches
@@ -563,8 +563,8 @@ class Peers:
         """
         try:
             return self._settled(call, work)
-        except releases.OtherRelease as other:
-            choose_former = partial(releases.choose_as, other.release, self._training.options)
+        except defaults_migration.OtherRelease as other:
+            choose_former = partial(defaults_migration.choose_as, other.release, self._training.options)
         old, job = self._training, self._training.job
         number = job.admit()
         old.close()

@@ -23,7 +23,7 @@ STEP = 0.1
 
 @dataclass(frozen=True)
 class Choice:
-    """The configuration that the arguments of `join` select. Only `releases` sets and reads `former_marks`."""
+    """The configuration that the arguments of `join` select. Only `defaults_migration` sets and reads `former_marks`."""
 
     options: Options
     experiment: Experiment

@@ -20,7 +20,7 @@ from decentral.loop import Setup
 from decentral.networks.tensors import layers_of, tensor_of
 from decentral.state import Array
 from decentral.torch import gpus, tensors
-from decentral.torch.loop.choice import defaults_migration as releases
+from decentral.torch.loop.choice import defaults_migration
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.coroutine import Rounds
 from decentral.torch.loop.model.parameters import Exchanged, check_sizes
@@ -70,7 +70,7 @@ class FlatEngine(Engine):
         self._gpu = None if on_gpu is None else on_gpu.gpu
         if on_gpu is not None:
             tensors.select_device(on_gpu.tensor)
-        self._marks = releases.formula_marks(saved)
+        self._marks = defaults_migration.formula_marks(saved)
         with gpus.using(self._gpu):
             device = "cpu" if on_gpu is None else f"cuda:{on_gpu.gpu}"
             setup = _connect(team, parameters, device, saved)
@@ -182,7 +182,7 @@ class FlatEngine(Engine):
             "given": [torch.from_numpy(g) for g in saved["given"]],
             "origin": self.origin,
             **self._marks,
-            **releases.keys_to_save(self.method),
+            **defaults_migration.keys_to_save(self.method),
         }
 
     def close(self) -> None:
@@ -194,10 +194,10 @@ def _connect(team: Team, parameters: dict[str, Exchanged], device: str, saved: d
 
     On a GPU, the kernels are checked first. The result has no gradient oracle yet, because `Rounds` takes that role.
     """
-    connection = team.connect(parameters, device, releases.saved_keys(saved, team.experiment.algorithm))
-    marks = releases.formula_marks(saved)
+    connection = team.connect(parameters, device, defaults_migration.saved_keys(saved, team.experiment.algorithm))
+    marks = defaults_migration.formula_marks(saved)
     shapes: Any = ParameterShapes(parameters)
-    method = releases.with_formulas(marks, connection.method, team.experiment.algorithm, connection.facts)
+    method = defaults_migration.with_formulas(marks, connection.method, team.experiment.algorithm, connection.facts)
     setup = Setup(method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]
     if setup.hood.device is not None:
         from decentral.self_check import gpu_kernels  # only a GPU needs it

@@ -43,7 +43,7 @@ import torch
 from decentral.errors import ConfigError, DivergedError
 from decentral.storage import formats
 from decentral.torch import sharding, tensors
-from decentral.torch.loop.choice import defaults_migration as releases
+from decentral.torch.loop.choice import defaults_migration
 from decentral.torch.loop.core.monitor import Agenda
 from decentral.torch.loop.core.training import Iteration, Training
 from decentral.torch.loop.engines.gossip import GossipEngine
@@ -71,7 +71,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "steps": training.steps,
         "ranks": ranks.size,
         "method": training.choice.method_name,
-        **releases.marks_of(training.choice),
+        **defaults_migration.marks_of(training.choice),
         "parameters": {name: tensors.local(p).detach() for name, p in parameters.exchanged.items()},
         "requires_grad": {
             name: p.requires_grad for name, p in parameters.named.items() if p.requires_grad != (name in at_join)
@@ -90,7 +90,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "rewritten": training.reloads.rewritten,
         "history": asdict(training.reloads.history),
         "engine": None,
-        "in_flight": releases.keys_of_messages(training.team.experiment.algorithm),
+        "in_flight": defaults_migration.keys_of_messages(training.team.experiment.algorithm),
         "division": _division(training),
         **training.clipping.state_dict(),
         "before_load": training.reloads.before and asdict(training.reloads.before),
@@ -146,7 +146,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
     training.mark_weights()
     if state.get("ranks", ranks.size) != ranks.size:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
-    elif state.get("in_flight") != releases.keys_of_messages(training.team.experiment.algorithm):
+    elif state.get("in_flight") != defaults_migration.keys_of_messages(training.team.experiment.algorithm):
         obstacle = "with other values of exchange, parts, delay, compressor or gains"
     elif not _has_own_share(training, state):
         obstacle = "with other parts, or another number of ranks in an agent"
@@ -177,7 +177,7 @@ def check_method(training: Training, state: dict[str, Any]) -> None:
     This call is COLLECTIVE. It raises OtherRelease if the defaults of another release select the saved method, and
     ConfigError for any other mismatch.
     """
-    own_marks = {mark: bool(state.get(mark)) for mark in releases.marks_of(training.choice)}
+    own_marks = {mark: bool(state.get(mark)) for mark in defaults_migration.marks_of(training.choice)}
     every = training.ranks.all_gather((state["steps"], state.get("method"), own_marks, state.get("in_flight")))
     steps, method, _, in_flight = every[0]
     for rank, (its_steps, its_method, _, _) in enumerate(every):
@@ -186,7 +186,7 @@ def check_method(training: Training, state: dict[str, Any]) -> None:
                 f"rank {rank} loads a state from step {its_steps}, but rank 0 from step {steps}: load states from the same step"
             )
     marks = {mark: all(its_marks[mark] for _, _, its_marks, _ in every) for mark in own_marks}
-    releases.check_saved(training.choice, method, marks, in_flight)
+    defaults_migration.check_saved(training.choice, method, marks, in_flight)
 
 
 def _load_parameters(training: Training, state: dict[str, Any]) -> None:
