@@ -239,12 +239,7 @@ class Meanings:
         for name in described:
             kind = package.load(name)
             yield f"### {name}"
-            link = f"[Source]({source(kind)})"
-            if package is algorithms:
-                link = f"[{kind.label}](methods/{name}.md)"
-            introduction = f"{link}{ORIGINS.get(origin_of(kind), '')}."
-            if package is algorithms and (variant := default_variant(name)):
-                introduction += f" Its defaults are a variant: {variant}."
+            introduction = f"[Source]({source(kind)}){ORIGINS.get(origin_of(kind), '')}."
             yield from component(introduction, described[name], shared, listed)
             for key in described[name]:
                 listed.setdefault(key, name)
@@ -356,11 +351,8 @@ def configuration() -> Iterator[str]:
         "## `[algorithm]`",
         meanings.items("algorithm", [Key("name"), Key("label"), Key("factors"), Key("estimator")]),
     ]
-    yield (
-        "A method's page has its equations and the conditions on its step sizes. It is published, unless it is "
-        "marked as unpublished, or as reconstructed without the full text of its paper."
-    )
-    yield from meanings.components("algorithm", algorithms)
+    yield "[The page of each method](methods/index.md) has its further keys, with their defaults."
+    meanings.of_registry("algorithm", algorithms, fields)  # Those pages use these entries.
     yield from ["## Compressors", "These keys go in `algorithm.compressor`. See [Compressors](compressors.md)."]
     yield from meanings.components("compressor", compressors)
     yield "## Estimators"
@@ -545,10 +537,7 @@ def method(name: str) -> Iterator[str]:
     yield from ["### Parameters", definitions(sections.pop("Args")), "### State", definitions(sections.pop("State"))]
 
     yield "## Keys"
-    yield (
-        "These keys go in `[algorithm]`, beside [those of every method](../configuration.md#algorithm). "
-        '`"auto"` is [chosen when the run starts](../step-sizes.md).'
-    )
+    yield "These keys go in `[algorithm]`, beside [those of every method](../configuration.md#algorithm)."
     yield key_table(name)
 
     references = sections.pop("References", "")
@@ -556,14 +545,18 @@ def method(name: str) -> Iterator[str]:
     for title, section in sections.items():
         yield from [f"### {title}", *text_and_equations(textwrap.dedent(section))]
     if references:
-        yield from ["## References", reference_list(references), f"`decentral cite {name}` prints BibTeX."]
+        yield from ["## References", reference_list(references)]
 
 
 def method_index() -> Iterator[str]:
     """Yield the paragraphs of methods/index.md."""
     rows = [[f"[`{name}`]({name}.md)", description(name)] for name in sorted(algorithms.NAMES)]
     yield "# All methods"
-    yield "[Algorithms](../algorithms.md) and [Federated methods](../federated.md) compare these methods."
+    yield (
+        "[Algorithms](../algorithms.md) and [Federated methods](../federated.md) compare these methods. "
+        'Each page has the equations, the keys and the papers of one. A key that is `"auto"` is '
+        "[chosen when the run starts](../step-sizes.md), and `decentral cite NAME` prints the BibTeX entries."
+    )
     yield from [table(["name", "description"], rows), "## Notation", NOTATION]
 
 
