@@ -253,8 +253,6 @@ def rounds(
         k and the state after k rounds, beginning with the initial state at `setup.first` or the checkpoint's round.
 
     Examples:
-        Each round overwrites the arrays of the state, so copy what you keep.
-
         >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
         >>> setup = decentral.setup(experiment)
         >>> means = [state.x.mean(axis=0) for k, state in decentral.rounds(setup, 10)]

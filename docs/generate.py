@@ -127,19 +127,25 @@ class Description(NamedTuple):
     default: str
     meaning: str
 
+    @property
+    def has_value(self) -> bool:
+        """Whether the default is a value, and not a description."""
+        return bool(re.fullmatch(r"`[^`]*`", self.default))
+
+    @property
+    def default_shows_type(self) -> bool:
+        if self.default == '`"auto"`' and self.kind == 'number or `"auto"`':
+            return True
+        return self.has_value and self.kind in TYPES.values()
+
     def item(self, owner: str = "") -> str:
         """Return an item of a list. It omits a type that the default shows."""
-        has_value = re.fullmatch(r"`[^`]*`", self.default)
-        notes = [self.kind]
-        if has_value and self.kind in TYPES.values():
-            notes = []
-        if self.default == '`"auto"`' and self.kind == 'number or `"auto"`':
-            notes = []
+        notes = [] if self.default_shows_type else [self.kind]
         if self.default == "required":
             notes.append("required")
-        elif not has_value and self.default != "none":
+        elif not self.has_value and self.default != "none":
             notes.append(f"default: {self.default}")
-        head = self.assignment() if has_value else f"`{self.name}`"
+        head = self.assignment() if self.has_value else f"`{self.name}`"
         if owner:
             head += f" of {owner}"
         if notes:
@@ -492,8 +498,11 @@ def keys_of_methods() -> dict[str, list[Description]]:
 
 def key_table(name: str) -> str:
     """Return the keys of a method as a table. The links of keys.toml are written for configuration.md."""
-    rows = [[f"`{key.name}`", key.default, key.kind, key.meaning] for key in keys_of_methods()[name]]
-    text = table(["key", "default", "type", "meaning"], rows).replace("](#", "](configuration.md#")
+    rows = []
+    for key in keys_of_methods()[name]:
+        default = key.default if key.default_shows_type else f"{key.default} ({key.kind})"
+        rows.append([f"`{key.name}`", default, key.meaning])
+    text = table(["key", "default", "meaning"], rows).replace("](#", "](configuration.md#")
     return re.sub(r"\]\((?!\w+:)", "](../", text)
 
 
@@ -537,7 +546,7 @@ def method(name: str) -> Iterator[str]:
     yield from ["### Parameters", definitions(sections.pop("Args")), "### State", definitions(sections.pop("State"))]
 
     yield "## Keys"
-    yield "These keys go in `[algorithm]`, beside [those of every method](../configuration.md#algorithm)."
+    yield "Besides [the common keys](../configuration.md#algorithm), `[algorithm]` takes:"
     yield key_table(name)
 
     references = sections.pop("References", "")
@@ -554,8 +563,11 @@ def method_index() -> Iterator[str]:
     yield "# All methods"
     yield (
         "[Algorithms](../algorithms.md) and [Federated methods](../federated.md) compare these methods. "
-        'Each page has the equations, the keys and the papers of one. A key that is `"auto"` is '
-        "[chosen when the run starts](../step-sizes.md), and `decentral cite NAME` prints the BibTeX entries."
+        "`decentral cite NAME` prints the BibTeX entries of one."
+    )
+    yield (
+        'The page of a method gives the type of a key unless its default shows it. `"auto"` stands for a number that is '
+        "[chosen when the run starts](../step-sizes.md)."
     )
     yield from [table(["name", "description"], rows), "## Notation", NOTATION]
 
