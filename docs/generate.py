@@ -127,19 +127,25 @@ class Description(NamedTuple):
     default: str
     meaning: str
 
+    @property
+    def has_value(self) -> bool:
+        """Whether the default is a value, and not a description."""
+        return bool(re.fullmatch(r"`[^`]*`", self.default))
+
+    @property
+    def default_shows_type(self) -> bool:
+        if self.default == '`"auto"`' and self.kind == 'number or `"auto"`':
+            return True
+        return self.has_value and self.kind in TYPES.values()
+
     def item(self, owner: str = "") -> str:
         """Return an item of a list. It omits a type that the default shows."""
-        has_value = re.fullmatch(r"`[^`]*`", self.default)
-        notes = [self.kind]
-        if has_value and self.kind in TYPES.values():
-            notes = []
-        if self.default == '`"auto"`' and self.kind == 'number or `"auto"`':
-            notes = []
+        notes = [] if self.default_shows_type else [self.kind]
         if self.default == "required":
             notes.append("required")
-        elif not has_value and self.default != "none":
+        elif not self.has_value and self.default != "none":
             notes.append(f"default: {self.default}")
-        head = self.assignment() if has_value else f"`{self.name}`"
+        head = self.assignment() if self.has_value else f"`{self.name}`"
         if owner:
             head += f" of {owner}"
         if notes:
@@ -239,12 +245,7 @@ class Meanings:
         for name in described:
             kind = package.load(name)
             yield f"### {name}"
-            link = f"[Source]({source(kind)})"
-            if package is algorithms:
-                link = f"[{kind.label}](methods/{name}.md)"
-            introduction = f"{link}{ORIGINS.get(origin_of(kind), '')}."
-            if package is algorithms and (variant := default_variant(name)):
-                introduction += f" Its defaults are a variant: {variant}."
+            introduction = f"[Source]({source(kind)}){ORIGINS.get(origin_of(kind), '')}."
             yield from component(introduction, described[name], shared, listed)
             for key in described[name]:
                 listed.setdefault(key, name)
@@ -356,11 +357,8 @@ def configuration() -> Iterator[str]:
         "## `[algorithm]`",
         meanings.items("algorithm", [Key("name"), Key("label"), Key("factors"), Key("estimator")]),
     ]
-    yield (
-        "A method's page has its equations and the conditions on its step sizes. It is published, unless it is "
-        "marked as unpublished, or as reconstructed without the full text of its paper."
-    )
-    yield from meanings.components("algorithm", algorithms)
+    yield "[The page of each method](methods/index.md) has its further keys, with their defaults."
+    meanings.of_registry("algorithm", algorithms, fields)  # Those pages use these entries.
     yield from ["## Compressors", "These keys go in `algorithm.compressor`. See [Compressors](compressors.md)."]
     yield from meanings.components("compressor", compressors)
     yield "## Estimators"
@@ -500,8 +498,11 @@ def keys_of_methods() -> dict[str, list[Description]]:
 
 def key_table(name: str) -> str:
     """Return the keys of a method as a table. The links of keys.toml are written for configuration.md."""
-    rows = [[f"`{key.name}`", key.default, key.kind, key.meaning] for key in keys_of_methods()[name]]
-    text = table(["key", "default", "type", "meaning"], rows).replace("](#", "](configuration.md#")
+    rows = []
+    for key in keys_of_methods()[name]:
+        default = key.default if key.default_shows_type else f"{key.default} ({key.kind})"
+        rows.append([f"`{key.name}`", default, key.meaning])
+    text = table(["key", "default", "meaning"], rows).replace("](#", "](configuration.md#")
     return re.sub(r"\]\((?!\w+:)", "](../", text)
 
 
@@ -545,10 +546,7 @@ def method(name: str) -> Iterator[str]:
     yield from ["### Parameters", definitions(sections.pop("Args")), "### State", definitions(sections.pop("State"))]
 
     yield "## Keys"
-    yield (
-        "These keys go in `[algorithm]`, beside [those of every method](../configuration.md#algorithm). "
-        '`"auto"` is [chosen when the run starts](../step-sizes.md).'
-    )
+    yield "Besides [the common keys](../configuration.md#algorithm), `[algorithm]` takes:"
     yield key_table(name)
 
     references = sections.pop("References", "")
@@ -556,14 +554,21 @@ def method(name: str) -> Iterator[str]:
     for title, section in sections.items():
         yield from [f"### {title}", *text_and_equations(textwrap.dedent(section))]
     if references:
-        yield from ["## References", reference_list(references), f"`decentral cite {name}` prints BibTeX."]
+        yield from ["## References", reference_list(references)]
 
 
 def method_index() -> Iterator[str]:
     """Yield the paragraphs of methods/index.md."""
     rows = [[f"[`{name}`]({name}.md)", description(name)] for name in sorted(algorithms.NAMES)]
     yield "# All methods"
-    yield "[Algorithms](../algorithms.md) and [Federated methods](../federated.md) compare these methods."
+    yield (
+        "[Algorithms](../algorithms.md) and [Federated methods](../federated.md) compare these methods. "
+        "`decentral cite NAME` prints the BibTeX entries of one."
+    )
+    yield (
+        'The page of a method gives the type of a key unless its default shows it. `"auto"` stands for a number that is '
+        "[chosen when the run starts](../step-sizes.md)."
+    )
     yield from [table(["name", "description"], rows), "## Notation", NOTATION]
 
 
