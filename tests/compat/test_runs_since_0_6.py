@@ -133,7 +133,7 @@ def test_a_stopped_run_ends_with_the_models_and_metrics_of_the_release(release, 
     assert_close(name, read_trace(outcome.folder), expected)
     assert outcome.record.get("best", {}) == pytest.approx(read_best(finished) or {})
     stored = stored_record(finished)
-    if name == "admm-top-k" and "edge_update" in stored["parameters"]:  # It ran, whatever the record said.
+    if name == "admm-top-k" and stored["parameters"].get("edge_update") == "zero-sum":  # The plain one ran.
         stored["parameters"]["edge_update"] = "plain"
     for key in stored.keys() & {"parameters", "changes", "schedule"}:
         assert_whole(outcome.record[key], stored[key])
