@@ -284,7 +284,7 @@ def rounds(
     oracle.evaluations[...] = 0
     adapt(oracle, method)
     gradients = for_method(HookedOracle(oracle, seam) if seam and seam.has("gradient") else oracle, method, hood)
-    added = {"interventions": seam and seam.init(setup.start)}
+    added: dict[str, Any] = {"interventions": seam and seam.init(setup.start)}
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
     _refuse_replicas(method, state, hood)
     added["extrapolation"] = extrapolation.empty_history(state) if block else None

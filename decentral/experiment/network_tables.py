@@ -116,8 +116,9 @@ class NetworkTable(Struct, frozen=True):
     @property
     def intervening_key(self) -> str:
         """The first key that changes gradients or messages or names attackers, or ""."""
-        given = {"delay": self.delay_range[1], "noise": self.noise, "intervention": self.intervention}
-        given["attackers"] = self.attackers
+        given = {
+            "delay": self.delay_range[1], "noise": self.noise, "intervention": self.intervention, "attackers": self.attackers,
+        }  # fmt: skip
         return next((f"network.{key}" for key, value in given.items() if value), "")
 
     def delays(self) -> tuple[Intervention, ...]:

@@ -79,7 +79,7 @@ class Encoding(LocalOperations):
         if self.seam is not None:
             v = self.seam.outgoing(v, "agents")
         if isinstance(minus, ArcReferences):
-            references = minus.rows.take(self.heard_slots, axis=0)
+            references = self._in_use(minus)
             payload = self._encode("arcs", compressor, self.spread(v), k, stream, references[: self.m], t).payload
             message = ArcDifferences("arcs", payload, compressor, v.shape[1], v.dtype, k, stream)
             message.references = references

@@ -392,7 +392,7 @@ class Exchanges(Traffic):
             result = ArcEstimates(compressor.advance(_joined(message.payload, received), references, step))
             if then is not None:
                 result = then(result)
-        u.rows[self.heard_slots] = references
+        u.rows[... if self.heard_slots is None else self.heard_slots] = references
         return result
 
     def _fusable(self, then: Then | None) -> Any:

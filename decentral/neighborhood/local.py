@@ -53,8 +53,14 @@ class LocalOperations(Turns):
             yield rows
         if self.slots is not None:
             z[self.slots] = rows
-        if total is not None:
+        if total is not None and before is not None:
             total += self.total(np.subtract(rows, before, out=before))
+
+    def _in_use(self, references: ArcReferences) -> Array:
+        """Return a copy of the references of this round's arcs, in both directions."""
+        if self.heard_slots is None:  # Outside a round, all arcs count.
+            return references.rows.copy()
+        return references.rows.take(self.heard_slots, axis=0)
 
     def zeros_arcs(self, x: Agents) -> Arcs:
         """Return zeros for the local arcs, shape (m, d), with the width and type of x."""
@@ -107,7 +113,7 @@ class LocalOperations(Turns):
 
     def _differences(self, x: Known | ArcReferences | ArcEstimates, weights: Array | None) -> Agents:
         if isinstance(x, ArcReferences):
-            x = ArcEstimates(x.rows.take(self.heard_slots, axis=0))
+            x = ArcEstimates(self._in_use(x))
         if isinstance(x, ArcEstimates):
             return self._combined(x.rows, None, self.reverse, weights)
         if self.has_hooks_on_arrival:

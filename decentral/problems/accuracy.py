@@ -67,7 +67,7 @@ class Goal:
 
 def minimize(objective: LinearObjective, start: Array, goal: Goal) -> Minimum:
     """Take Newton-CG steps from rank 0's model `start`. COLLECTIVE."""
-    return Minimum(*_led(objective, goal, start, lambda newton: tuple(newton.minimize(start))))
+    return Minimum._make(_led(objective, goal, start, lambda newton: tuple(newton.minimize(start))))
 
 
 def _led[T](objective: LinearObjective, goal: Goal, model: Array, work: Callable[[Newton], T]) -> T:

@@ -248,7 +248,7 @@ def _without(table: Mapping[str, Any], keys: Sequence[str]) -> dict[str, Any]:
 
 def _is_numeric(value: object) -> bool:
     """Whether a value is a finite number, or a list of them, such as a range."""
-    numbers = value if isinstance(value, list) else [value]
+    numbers: list[Any] = value if isinstance(value, list) else [value]
     return bool(numbers) and all(type(number) in (int, float) and math.isfinite(number) for number in numbers)
 
 
