@@ -155,7 +155,8 @@ def test_lt_admm_stays_exact_under_delays(algorithm, network, tmp_path, short_se
 )
 def test_a_floor_is_named_and_no_failure(algorithm, network, cause, tmp_path, short_search):
     said = []
-    outcome = decentral.run(job(algorithm, network, rounds=400, out=str(tmp_path)), say=said.append)
+    outcome = decentral.run(job(algorithm, network, rounds=400, out=str(tmp_path)))
+    decentral.setup(job(algorithm, network), formulas=True, optimum=False, say=said.append)
     assert f"the run has an error floor: {outcome.record['floor_reason']}" in said
     assert outcome.status == "finished" and cause in outcome.record["floor_reason"]
     assert (

@@ -95,7 +95,8 @@ def test_the_description_and_the_progress_say_what_applies(monkeypatch, capsys):
     for text in preview(experiment), printed:
         assert "warm-up for 2 rounds, linear decay to the factor 0 at round 20" in text
         assert "9 rows of the trace without a better test_margin: 27 rounds, 13.5 epochs" in text
-        assert "cosine" not in text.replace("algorithm.cosine=0", "") and "warm_up" not in text
+        described = text.replace("algorithm.warm_up=0, algorithm.cosine=0", "")  # The list of all defaults has these.
+        assert "cosine" not in described and "warm_up" not in described
     line = printed.splitlines()[-1]
     assert line.startswith("round 20 of 20, epoch 10.00, ")
     assert f"step size {0.02 / 18:.3g}," in line and f"test_margin {outcome.row['test_margin']:.4g}," in line
