@@ -10,7 +10,6 @@
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -52,8 +51,6 @@ from decentral.problems.neural import NeuralProblem, masked_entries, restore_mas
 from decentral.problems.on_device import evaluated
 from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.state import Agents, Array, aligned_copy, rows, with_field
-
-PLAINLY = nullcontext()
 
 
 @dataclass(eq=False, frozen=True)
@@ -266,15 +263,8 @@ def rounds(
         >>> *_, (k, state) = decentral.rounds(other, 10)
     """
     method, hood, oracle = setup.method, setup.hood, setup.oracle
-    if getattr(compressor_of(method), "name", None) == "auto":
-        raise ConfigError(
-            'compressor "auto" is measured by decentral.setup(experiment): set it in the experiment, or name a compressor'
-        )
-    check_proximal(method, nonsmooth_of(oracle))
-    check_masses(method, hood.mixing)
+    _check(setup)
     block = setup.extrapolate_every
-    if block and (reason := extrapolation.why_not(method)):
-        raise extrapolation.refusal(reason)
     schedule = (setup.schedule or Schedule()).in_rounds(setup.rounds)
     if setup.schedule is not None:
         check_schedule(method)
@@ -299,8 +289,8 @@ def rounds(
             follow_step(last_step, state, last_step.step_size / checkpoint.step_size, hood)
     last = setup.first + setup.rounds if count is None and setup.rounds is not None else count
     overlaps = not complete and hood.ranks > 1 and declared(method, "overlaps") is True
-    if seam and seam.has("outgoing", "incoming", "combine"):  # The hooks belong to the round that sends.
-        overlaps = False
+    hooks_messages = seam is not None and seam.has("outgoing", "incoming", "combine")
+    overlaps = overlaps and not hooks_messages  # The hooks belong to the round that sends.
     is_network = isinstance(setup.problem, NeuralProblem)
     while True:
         is_last = last is not None and k >= last
@@ -319,17 +309,35 @@ def rounds(
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
             masked = masked_entries(setup.problem, state.x) if is_network else []
-            with seam.applied(k - setup.first) if seam else PLAINLY:
+            if seam is None:
                 state = method.round(state, k - setup.first, hood, gradients)
-            state = _with_fields(state, added)  # A round may return a new state.
+            else:
+                with seam.applied(k - setup.first):
+                    state = method.round(state, k - setup.first, hood, gradients)
+            if added:  # A round may return a new state.
+                state = _with_fields(state, added)
             restore_masked(state.x, masked)
             hood.defers = False
             if undo is not None:
                 undo(state)
-        hood.end_turn()
+        if hood.by_edge:
+            hood.end_turn()
         k += 1
         if block:
             extrapolation.after_round(state, k - setup.first, block, hood)
+
+
+def _check(setup: Setup) -> None:
+    """Raise ConfigError if the method cannot run in this setting."""
+    method = setup.method
+    if getattr(compressor_of(method), "name", None) == "auto":
+        raise ConfigError(
+            'compressor "auto" is measured by decentral.setup(experiment): set it in the experiment, or name a compressor'
+        )
+    check_proximal(method, nonsmooth_of(setup.oracle))
+    check_masses(method, setup.hood.mixing)
+    if setup.extrapolate_every and (reason := extrapolation.why_not(method)):
+        raise extrapolation.refusal(reason)
 
 
 def _prepare_neighborhood(setup: Setup, method: Any, seam: Seam | None, k: int) -> None:

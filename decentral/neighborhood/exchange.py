@@ -397,7 +397,9 @@ class Exchanges(Traffic):
 
     def _fusable(self, then: Then | None) -> Any:
         """Return the function of the bound method `then`, or None if a kernel may not stand in for it."""
-        return None if self.has_hooks_on_arrival else getattr(then, "__func__", None)
+        if self.seam is not None and self.has_hooks_on_arrival:
+            return None
+        return getattr(then, "__func__", None)
 
     def _decode_sent(self, message: Message, payload: Array, senders: Array, u: Array | None, step: float) -> Array:
         """Decode only the rows that were sent. The others count as zeros, which not every compressor can encode."""

@@ -66,7 +66,7 @@ class Turns(Layout):
         """
         if self.meter is not None:
             self.meter.turn(self.seed, max(k - self.first, 0))
-        if isinstance(self.mixing, Unreliable) or (self._keeps_absent_arcs and self.graph.changes is not None):
+        if isinstance(self.mixing, Unreliable) or (self.graph.changes is not None and self._keeps_absent_arcs):
             self._turn_with_failures(k)
             return True
         period, who = self.mixing.period, None if self.every is None else k % self.every == 0
