@@ -9,7 +9,7 @@ from matplotlib.figure import Figure
 import decentral
 from decentral.report import draw, paper, read_runs, report
 from decentral.report.drawing import figures
-from decentral.report.drawing.choice import AUTOMATIC, caption_notes
+from decentral.report.drawing.choice import AUTOMATIC, Plot, caption_notes
 from decentral.report.drawing.legends import Legend
 from decentral.report.tables.comparison import compared
 from decentral.report.tables.latex import latex_table
@@ -53,7 +53,7 @@ def test_the_cost_against_a_setting_is_the_described_time(runs):
 
 
 def test_the_legend_of_a_column_is_small_and_names_the_method_once(runs):
-    (picture,) = paper.pictures(compared(runs), "column", [paper.Plot("grad_norm_sq_worst", "rounds")], AUTOMATIC)
+    (picture,) = paper.pictures(compared(runs), "column", [Plot("grad_norm_sq_worst", "rounds")], AUTOMATIC)
     figures.fix_layout(picture.figure)
     (legend,) = picture.figure.legends
     assert legend.get_title().get_text() == "LT-ADMM-CC†: local steps"
