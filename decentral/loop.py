@@ -10,6 +10,7 @@
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -51,6 +52,8 @@ from decentral.problems.neural import NeuralProblem, masked_entries, restore_mas
 from decentral.problems.on_device import evaluated
 from decentral.problems.sparse_coordinates import AnyCoordinates
 from decentral.state import Agents, Array, aligned_copy, rows, with_field
+
+PLAINLY = nullcontext()
 
 
 @dataclass(eq=False, frozen=True)
@@ -309,11 +312,8 @@ def rounds(
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             hood.defers = overlaps and undo is None
             masked = masked_entries(setup.problem, state.x) if is_network else []
-            if seam is None:
+            with seam.applied(k - setup.first) if seam else PLAINLY:
                 state = method.round(state, k - setup.first, hood, gradients)
-            else:
-                with seam.applied(k - setup.first):
-                    state = method.round(state, k - setup.first, hood, gradients)
             if added:  # A round may return a new state.
                 state = _with_fields(state, added)
             restore_masked(state.x, masked)
