@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from decentral.host import THREADS
 from tests.support.mpirun import environment
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -61,7 +62,7 @@ check()
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 def test_the_settings_of_python_and_pytorch_are_those_from_before(tmp_path):
     (tmp_path / "mine.py").write_text(MINE)
-    variables = environment() | {"OMP_NUM_THREADS": "2"}
+    variables = environment() | dict.fromkeys(THREADS, "2")
     command = [sys.executable, "-c", SCRIPT]
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
