@@ -69,7 +69,7 @@ OWN_LOOP = """if True:
 
     model = torch.nn.Linear(3, 2)
     peers = decentral.torch.join(model)
-    for step in range(5 + 10 * peers.rank):
+    for step in range(5 + 8 * peers.rank):
         loss = model(torch.ones(4, 3) + peers.rank).square().mean()
         (loss * float("nan") if sys.argv[1] == "nan" and step == 9 else loss).backward()
         peers.step()"""
@@ -78,7 +78,7 @@ OWN_LOOP = """if True:
 @pytest.mark.parametrize("what", ["fine", "nan"])
 @pytest.mark.warm
 def test_a_loop_of_ones_own(what: str) -> None:
-    """Rank 0 has fewer steps to make, and nobody calls close()."""
+    """Rank 0 makes eight steps fewer, which is the most that is allowed, and nobody calls close()."""
     pytest.importorskip("greenlet")
     status, _, err = mpirun(2, "-c", OWN_LOOP, what)
     assert status == (what == "nan"), err
@@ -93,7 +93,9 @@ def test_a_rank_that_raises_ends_all() -> None:
     Path("raises.py").write_text(RAISES)
     status, _, err = mpirun(2, *RUN, "--set", "algorithm.name=raises.py:Raises")
     assert status == 1, err
-    assert ours(err) == ["decentral: rank 1: ZeroDivisionError: a mistake in the method"]
+    note, error = ours(err)
+    assert note.startswith("decentral: Raises has its own round")
+    assert error == "decentral: rank 1: ZeroDivisionError: a mistake in the method"
     assert err.count("Traceback") == 1 and "raises.py" in err
     record = json.loads(next(Path("results").glob("*/run.json")).read_text())
     assert record["status"] == "failed" and record["why"] == "ZeroDivisionError: a mistake in the method"

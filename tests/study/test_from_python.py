@@ -102,9 +102,9 @@ def test_mistakes(call, message):
 
 
 def test_tune_gives_each_method_in_each_setting_the_same_trials(command):
-    Path("s.toml").write_text(STUDY)
+    Path("s.toml").write_text(STUDY.replace("nids", "extra"))  # It does not run on a changing graph.
     done = command("tune", "s.toml", "--trials", 4, "--workers", 2)
-    assert "nids was not tuned" in done.out and "12 runs: 10 reached the target, 2 refused" in done.out, done
+    assert "extra was not tuned" in done.out and "12 runs: 10 reached the target, 2 refused" in done.out, done
     assert "decentral compare results/s-tuned-rounds" in done.out
     tried = read_runs("results/s-tune")
     trials = [(run.label, run.graph_name) for run in tried if run.settings["seed"] == 0 and run.fact("target")]
@@ -113,7 +113,7 @@ def test_tune_gives_each_method_in_each_setting_the_same_trials(command):
     assert {run.settings["seed"] for run in final}.isdisjoint(run.settings["seed"] for run in tried)
     rows = table(final, sort="study")
     assert [(row.group.where, row.group.label) for row in rows if not row.refused] == [
-        ("Ring", "NIDS"), ("Ring", "ATC tracking"), ("Star", "NIDS"), ("Star", "ATC tracking"), ("Changing", "ATC tracking"),
+        ("Ring", "EXTRA"), ("Ring", "ATC tracking"), ("Star", "EXTRA"), ("Star", "ATC tracking"), ("Changing", "ATC tracking"),
     ]  # fmt: skip
     assert all(row.group.middle.settings["algorithm.step_size"] > 0.1 for row in rows if not row.refused)
     assert "values chosen for each setting" in command("compare", "results/s-tuned-rounds").out
