@@ -32,7 +32,8 @@ class Run:  # the optimum of a rank is 10 times its number
             self.optimizer = torch.optim.Adam(self.model.parameters(), lr=0.3, betas=(0.5, 0.9))
         else:
             self.optimizer = torch.optim.SGD(self.model.parameters(), lr=0.05, momentum=0.5)
-        self.peers = decentral.torch.join(self.model, self.optimizer, **{"algorithm": "pairs"} | keys)
+        keys = {key: value for key, value in ({"algorithm": "pairs"} | keys).items() if value is not None}
+        self.peers = decentral.torch.join(self.model, self.optimizer, **keys)
 
     def step(self, seconds=0.0):
         time.sleep(seconds)
@@ -218,7 +219,7 @@ for method in {}, {"algorithm": "primal-dual"}:
     saved.peers.save(folder, saved.optimizer, done=7)
     saved.train(7)
     saved.peers.close(average=False)
-    run = Run(on_loss="continue", adam=True)
+    run = Run(on_loss="continue", adam=True, algorithm=None)
     done = run.peers.resume(folder, run.optimizer)
     run.train(7)
     run.peers.close(average=False)
@@ -283,6 +284,7 @@ def test_everyday_scripts_with_on_loss(tmp_path):
         "evaluated": on_each((0, 2), ranks=2),
     }, err
     assert err.count("rank 0 was lost; the other 2 go on") == err.count("rank 1 was lost; the other 2 go on") == 1
+    assert "steps of the others, after 10 of its own" in err and "after -" not in err
 
 
 SIGNALS = """

@@ -160,21 +160,26 @@ class Training:
         return self.team.is_member and not self.membership.attendance.is_stale(self.steps)
 
     @property
+    def _steps_with_idle(self) -> int:
+        return self.steps + self.membership.uncounted_steps
+
+    @property
     def has_stopped(self) -> bool:
         """Return whether this rank has waited too long for the others, who must then leave it out or refuse it."""
         attendance = self.membership.attendance
         if self.allows_uneven:
             return attendance.has_stopped
-        return attendance.is_forgotten(self.steps)
+        return attendance.is_forgotten(self._steps_with_idle)
 
     # --- messages ---
 
     def describe_stop(self) -> str:
         """Say that this rank `has_stopped`, and what the user can do."""
         attendance = self.membership.attendance
+        own_steps = attendance.recent_steps(self._steps_with_idle)
         return (
             f"rank {self.job.world.rank} has waited in a collective call for {attendance.idle} steps of the others, after "
-            f"{attendance.recent_steps(self.steps)} of its own, so the model would forget its data. Give all ranks the same "
+            f"{own_steps} of its own, so the model would forget its data. Give all ranks the same "
             "number of steps, by repeating the shorter loaders, and make calls such as peers.average() on all ranks. "
             "To accept that loss, call join(..., allow_uneven=True)"
         )
@@ -272,7 +277,7 @@ class Training:
         self.membership.begin_step()
         if self.start_check.refusal:
             raise ConfigError(self.start_check.refusal)
-        self.membership.attendance.note_step(self.steps)
+        self.membership.attendance.note_step(self._steps_with_idle)
         if self.iteration is not None:
             self.iteration.stepped = True
         size = id(optimizer), sum(len(group["params"]) for group in getattr(optimizer, "param_groups", ()))
@@ -339,6 +344,7 @@ class Training:
             self.shadow.adopt()
             self.finish_exchange()
         self.steps = max(group.all_gather(self.steps))
+        self.membership.uncounted_steps = 0
         self.disconnect()
         self.regrouping.form(group, stays, counts)
         if stays:

@@ -442,7 +442,9 @@ class ElasticMembership(Membership):
             with suppress(Interrupted), self._occupied(), engine.outside_step(self.training.shadow):
                 self._exchange_with_partner(idle=True)
             return
-        self.attendance.idle += (offer.exchange + 1 - engine.round) * self.training.every
+        missed = (offer.exchange + 1 - engine.round) * self.training.every
+        self.attendance.idle += missed
+        self.uncounted_steps += missed
         self.attendance.finished = self.job.current_call == "close"
         matchmaker.meeting = offer.meeting
         self._sit_out(until=offer.exchange + 1)
@@ -478,6 +480,7 @@ class ElasticMembership(Membership):
         gathered = self.training.ranks.all_gather(own if self.team.is_member else None)
         counted = [one for one in gathered if one is not None] or [own]
         self.training.steps = max(one.steps for one in counted)
+        self.uncounted_steps = 0
         self.matchmaker.meeting = 1 + max(one.meeting for one in counted)
         if self.matchmaker.patience:
             self.matchmaker.note_call(self.engine.partners)

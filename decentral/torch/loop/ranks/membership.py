@@ -54,7 +54,7 @@ class Attendance:
 
     def recent_steps(self, steps: int) -> int:
         """Return how many steps this rank has made since its last idle period, if the training has made `steps`."""
-        return steps - self.idle - self.returned_at
+        return max(steps - self.idle - self.returned_at, 0)
 
     def own_steps(self, steps: int) -> int:
         return steps - self.idle - self.all_gaps
@@ -89,6 +89,8 @@ class Membership:
     """Decides when this rank exchanges and with whom. The `team` has the active ranks, which currently train the model."""
 
     is_synchronous: ClassVar[bool]
+    uncounted_steps = 0
+    """The idle steps that `Training.steps` lacks until the ranks next agree on it."""
 
     def __init__(self, team: Any):
         self.team = team  # a `Team`, whose module builds on this one
