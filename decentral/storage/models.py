@@ -35,13 +35,14 @@ class Models:
 
 def latest_models(folder: Path, record: RunRecord) -> Models:
     """Return the final models, or else those of the last intact checkpoint that are on this disk. Raises ConfigError."""
+    attackers = set(record.attackers)
     if (folder / "final.npz").exists():
         rows = partial(final_rows, folder / "final.npz")
         if record.final == "mean":
             return Models([], rows)
-        honest = [row for row, agent in enumerate(record.remaining_agents) if agent not in record.attackers]
+        honest = {row: agent for row, agent in enumerate(record.remaining_agents) if agent not in attackers}
         samples = [holding.samples for row, holding in enumerate(record.holdings) if row in honest]
-        return Models([record.remaining_agents[row] for row in honest], rows, samples)
+        return Models(list(honest.values()), rows, samples)
     elsewhere = ""
     for path in checkpoints(folder):
         try:
@@ -59,7 +60,7 @@ def latest_models(folder: Path, record: RunRecord) -> Models:
         except ConfigError as error:
             log.warning(str(error))
             continue
-        here = [row for row in here if row not in record.attackers]  # Such a run has lost no agents.
+        here = [row for row in here if row not in attackers]  # Such a run has lost no agents.
         if not here:
             continue
         agents = np.array(agents_of(checkpoint, record))[here].tolist()
