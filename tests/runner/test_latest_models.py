@@ -8,7 +8,7 @@ from decentral.storage.run_record import RunRecord
 def test_the_list_of_agents_is_not_made_for_each_agent(tmp_path, monkeypatch):
     keys = {"graph": "ring:40", "problem": "quadratic", "algorithm": "nids", "rounds": 2}
     outcome = decentral.run(keys | {"out": str(tmp_path)})
-    record = RunRecord(outcome.record)
+    record = RunRecord.of(outcome.record)
     remaining_agents = RunRecord.remaining_agents.fget
     calls = []
 
