@@ -29,6 +29,7 @@ ALLOWED: dict[str, Callable[[], bool]] = {
     r"no CUDA device": lambda: output("nvidia-smi", "-L") is None,
     r"neither NVRTC": lambda: platform.machine() != "x86_64",  # its wheel is installed on x86-64 only
     r"this C library has no mallopt": lambda: platform.libc_ver()[0] != "glibc",
+    r"the processor has no fused": lambda: output("grep", "-qw", "fma", "/proc/cpuinfo") is None,
     r"needs Linux": lambda: platform.system() != "Linux",
     r"needs Open MPI 5": lambda: "Open MPI) 5" not in (output("mpirun", "--version") or ""),
     r"lab\.sh: only root": lambda: os.geteuid() != 0,

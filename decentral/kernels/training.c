@@ -257,7 +257,10 @@ FUNCTION(inner_pull) {
     return done(call, none());
 }
 
+#include "ranges.h"
+
 static PyMethodDef methods[] = {METHOD(use_threads), METHOD(correct), METHOD(gain), METHOD(fold),
+                                METHOD(read_ranges), METHOD(write_ranges), METHOD(add_ranges),
                                 METHOD(inner_step), METHOD(inner_gains), METHOD(inner_pull), {NULL, NULL, 0, NULL}};
 
 MODULE("decentral.kernels._training", "Fused kernels for decentral.kernels.primal_dual.");
@@ -265,6 +268,8 @@ MODULE("decentral.kernels._training", "Fused kernels for decentral.kernels.prima
 PyMODINIT_FUNC PyInit__training(void) { return PyModule_Create(&module); }
 
 #else /* --- for REAL = float and double ---------------------------------------------------------------------------- */
+
+#include "ranges.h"
 
 /* The mean of v[0..size − 1], summed by pairs so that the compiler can vectorize it. Overwrites all BLOCK entries of v. */
 INLINE REAL NAME(block_mean)(REAL *v, int size) {

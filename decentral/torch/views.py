@@ -3,7 +3,8 @@
 import ctypes
 import weakref
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache, partial
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -15,6 +16,7 @@ from decentral.state import Array
 from decentral.torch import tensors
 
 PLAIN = frozenset((Tensor, torch.nn.Parameter))
+kind_of = attrgetter("__class__", "layout", "dtype", "device")
 _every: weakref.WeakSet[Kept[Any]] = weakref.WeakSet()
 
 
@@ -29,12 +31,13 @@ class Kept[T]:
         self._views: Any = None
         _every.add(self)
 
-    def get(self, viewed: Sequence[Tensor | None], make: Callable[[], T]) -> T:
+    def get(self, viewed: Sequence[Tensor | None], make: Callable[[], T], write: bool = False) -> T:
+        """Return the views. With `write`, a tensor that shares its memory with a lazy clone first gets its own."""
         present = [t for t in viewed if t is not None]
         if not PLAIN.issuperset(map(type, present)):
             present = list(map(tensors.local, present))
         dense = [t for t in present if t.layout is torch.strided]
-        addresses = list(map(tensors.pointer, dense))
+        addresses = list(map(Tensor.data_ptr if write else tensors.pointer, dense))
         places = [t is None for t in viewed], addresses, list(map(Tensor.stride, dense))
         if places != self._places or not all(addresses):  # A subclass that wraps other tensors has no address.
             self.forget()
@@ -53,20 +56,29 @@ def forget_all() -> None:
         kept.forget()
 
 
-def borrowed(t: Tensor, order: tensors.Order, dtype: torch.dtype, device: torch.device) -> Array | None:
-    """Return `tensors.flat` as an array for the kernels, or None if that is None. The array does not keep t alive."""
-    vector: Tensor | None = t
-    is_plain = type(t) is Tensor and t.layout is torch.strided and t.dtype is dtype and t.device == device
-    if order is not None or not is_plain or not t.is_contiguous():
-        vector = tensors.flat(t, order, dtype, device)
-    if vector is None:
-        return None
-    return _array_at(vector.data_ptr(), vector.nbytes, dtype, device)
+def borrowed(
+    given: Sequence[Tensor], orders: Sequence[tensors.Order], dtype: torch.dtype, device: torch.device
+) -> list[Array | None]:
+    """Return `tensors.flat` of each tensor as an array for the kernels, or None if that is None.
+
+    The arrays do not keep the tensors alive.
+    """
+    plain = Tensor, torch.strided, dtype, device
+    vectors = [
+        t if order is None and kind == plain and t.is_contiguous() else tensors.flat(t, order, dtype, device)
+        for t, order, kind in zip(given, orders, map(kind_of, given), strict=True)
+    ]
+    array_at = _arrays_by_address(dtype, device)
+    return [None if vector is None else array_at(vector.data_ptr(), vector.nbytes) for vector in vectors]
 
 
-@lru_cache(maxsize=1 << 13)
-def _array_at(address: int, nbytes: int, dtype: torch.dtype, device: torch.device) -> Array | None:
+@cache
+def _arrays_by_address(dtype: torch.dtype, device: torch.device) -> Callable[[int, int], Array | None]:
     """An allocator gives the gradients of each step mostly the same addresses."""
+    return lru_cache(maxsize=1 << 13)(partial(_array_at, dtype, device))
+
+
+def _array_at(dtype: torch.dtype, device: torch.device, address: int, nbytes: int) -> Array | None:
     if address % dtype.itemsize:
         return None
     if device.type == "cpu":

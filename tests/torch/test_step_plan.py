@@ -10,7 +10,7 @@ from tests.torch.models import RANK, batch, nn, row, seeded, torch
 
 # isort: split
 # The import above skips this file if PyTorch is missing.
-from decentral.torch import views
+from decentral.torch import rows, views
 
 pytestmark = pytest.mark.mpi
 CALLS = {
@@ -85,6 +85,28 @@ def edited_training(keys, edit, before_step):
 @pytest.mark.parametrize("call", CALLS)
 def test_kept_views_give_the_bits_of_new_ones(call, edit):
     assert torch.equal(*(edited_training(CALLS[call], edit, step) for step in (lambda: None, views.forget_all)))
+
+
+@pytest.mark.parametrize("edit", [replace_memory, change_strides, forget_moments, drop_gradient])
+@pytest.mark.parametrize("call", CALLS)
+def test_tables_of_addresses_give_the_bits_of_pytorch(call, edit, monkeypatch):
+    with_tables = edited_training(CALLS[call], edit, lambda: None)
+    monkeypatch.setattr(rows, "SHORT_VECTOR", 0)
+    assert torch.equal(with_tables, edited_training(CALLS[call], edit, lambda: None))
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_an_exchange_leaves_lazy_clones_unchanged(call):
+    """The copy of a frozen parameter is such a clone, and the script may train that parameter later."""
+    pairs = []
+
+    def clone_lazily(model, optimizer):
+        moments = [state["exp_avg"] for state in optimizer.state.values()]
+        pairs.extend((t.data._lazy_clone(), t.detach().clone()) for t in (*model.parameters(), *moments))
+
+    result = edited_training(CALLS[call], clone_lazily, lambda: None)
+    assert all(torch.equal(lazy, copy) for lazy, copy in pairs)
+    assert torch.equal(result, edited_training(CALLS[call], lambda *_: None, lambda: None))
 
 
 def test_a_step_count_that_is_written_through_data_is_noticed():

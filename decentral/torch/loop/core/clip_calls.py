@@ -2,6 +2,7 @@
 
 import math
 import weakref
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 import torch
@@ -35,16 +36,19 @@ class Selections:
 
     members: list[set[int]] = field(default_factory=list)
 
-    def find(self, listed: set[int], taken: list[int], have_gradients: set[int], of_one_optimizer: set[int]) -> int:
+    def find(
+        self, listed: set[int], taken: list[int], have_gradients: Iterable[int], of_one_optimizer: Iterable[int]
+    ) -> int:
         """Return the position of a list. `taken` are those of the step's earlier calls."""
-
-        def may_be_filtered(members: set[int]) -> bool:
-            belong_together = not listed or not members or listed | members <= of_one_optimizer
-            return belong_together and members.isdisjoint(have_gradients)
-
         free = [k for k in range(len(self.members)) if k not in taken]
         found = [k for k in free if not listed.isdisjoint(self.members[k])]
         if not found:
+            with_gradients, optimized = set(have_gradients), set(of_one_optimizer)
+
+            def may_be_filtered(members: set[int]) -> bool:
+                belong_together = not listed or not members or listed | members <= optimized
+                return belong_together and members.isdisjoint(with_gradients)
+
             found = [k for k in free if k > max(taken, default=-1) and may_be_filtered(self.members[k])]
         if not found:
             found = [len(self.members)]
@@ -166,8 +170,9 @@ class StepCalls:
     def mark(self, parameters: list[Tensor]) -> None:
         """Note the gradients of a call, after it has clipped them."""
         self._marks.update(zip(map(id, parameters), map(Mark, parameters), strict=True))
-        if dense := [p for p in parameters if p.grad is not None and not p.grad.is_sparse]:
-            self._sample = dense[-1], _entries(dense[-1])
+        last_dense = next((p for p in reversed(parameters) if p.grad is not None and not p.grad.is_sparse), None)
+        if last_dense is not None:
+            self._sample = last_dense, _entries(last_dense)
 
     def refuse_sum_of_clipped(self, is_first_step: bool) -> None:
         """Raise ConfigError if the optimizer is about to use other gradients than the last of several clipped ones."""

@@ -114,6 +114,7 @@ class Clipping:
         self._team = team
         self._number = number
         self._parameters = parameters
+        self._own_starts = _starts(list(parameters.named.values()))
         self._relays_sketches = hides_parts and job.layout.lanes == job.siblings.size
         self._relay: Relay | None = None  # It carries the sketches while this rank exchanges.
         self._spike_guards: dict[int, SpikeGuard] = defaultdict(SpikeGuard)  # for each set of parameters
@@ -206,7 +207,7 @@ class Clipping:
     @torch.no_grad()
     def clip(self, parameters: list[Tensor], max_norm: float, now: Progress, wait: bool) -> Tensor:
         """Implement `Peers.clip_grad_norm_`, after `StepCalls.follow`."""
-        gradients = [getattr(p.grad, "_local_tensor", p.grad) for p in parameters if p.grad is not None]
+        gradients = [getattr(g, "_local_tensor", g) for p in parameters if (g := p.grad) is not None]
         if known := self.calls.known(parameters):
             estimate = Estimate(known.norm, returned=known.returned)
         else:
@@ -238,21 +239,21 @@ class Clipping:
 
     def _identify(self, parameters: list[Tensor], now: Progress) -> tuple[list[tuple[int, Tensor]], int]:
         """Return each gradient with the number of its first entry, and the number of this list in `Selections`."""
-        models = [self._parameters]
+        numbered = list(self._parameters.named.values())
+        starts = self._own_starts
         if not self._parameters.owns_all(parameters):
-            models += [member.parameters for member in self._job.members.values()]
-        numbered = [p for model in models for p in model.named.values()] + parameters
-        starts = _starts(numbered)
+            numbered += [p for member in self._job.members.values() for p in member.parameters.named.values()]
+            numbered += parameters
+            starts = _starts(numbered)
         listed = [starts[key] for key in map(id, parameters)]
-        gradients = [(start, p.grad) for start, p in zip(listed, parameters, strict=True) if p.grad is not None]
+        gradients = [(start, g) for start, p in zip(listed, parameters, strict=True) if (g := p.grad) is not None]
         if self._waits_for_all:
             return gradients, 0
-        optimized = [self._parameters.named[name] for name in now.optimized]
         selection = self._selections.find(
             listed=set(listed),
             taken=self._calls.selections,
-            have_gradients={starts[key] for key in map(id, [p for p in numbered if p.grad is not None])},
-            of_one_optimizer={starts[key] for key in map(id, optimized)},
+            have_gradients=(starts[id(p)] for p in numbered if p.grad is not None),
+            of_one_optimizer=(starts[id(self._parameters.named[name])] for name in now.optimized),
         )
         self._calls.selections.append(selection)
         return gradients, selection

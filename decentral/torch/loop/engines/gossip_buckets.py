@@ -25,9 +25,9 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
-from decentral.torch.loop.engines.rows import Places, RowPlan
 from decentral.torch.loop.model.parameters import Exchanged, Span, spans_of
 from decentral.torch.loop.optimizer.dual import Dual, Shift
+from decentral.torch.rows import RowPlan
 from decentral.torch.views import Kept
 
 BUCKET = 1 << 19
@@ -163,13 +163,13 @@ class Bucket:
             with tensors.piece(t, first.span.begin, last.span.end, order, self.dtype, write, self.home) as entries:
                 yield entries[None]
             return
-        plan = kept.get(by_piece, lambda: self._plan(by_piece))
+        plan = kept.get(by_piece, lambda: self._plan(by_piece), write)
         row = plan.read()
         with ExitStack() as stack:
             copies = [
-                (row[piece.columns], stack.enter_context(piece.entries(t, write, self.home)))
-                for piece, t, vector in zip(self.pieces, by_piece, plan.vectors, strict=True)
-                if vector is None and t is not None
+                (row[self.pieces[k].columns], stack.enter_context(self.pieces[k].entries(t, write, self.home)))
+                for k in plan.missing
+                if (t := by_piece[k]) is not None
             ]
             for columns, copy in copies:
                 columns.copy_(copy)
@@ -255,8 +255,8 @@ class DualPlan:
         self.duals = duals
         pairs = list(zip(bucket.pieces, duals, strict=True))
         present = [(piece, dual) for piece, dual in pairs if dual]
-        self._places = Places([piece.columns for piece, _ in present], bucket.width)
-        self._shift = Shift([dual for _, dual in present], [piece.span for piece, _ in present])
+        spans, columns = [piece.span for piece, _ in present], [piece.columns for piece, _ in present]
+        self._shift = Shift([dual for _, dual in present], spans, columns, bucket.width)
         squares = [
             dual.mean_square[piece.span.blocks] if dual and dual.parameter.home == bucket.home else None
             for piece, dual in pairs
@@ -266,7 +266,7 @@ class DualPlan:
 
     def shift(self, change: torch.Tensor) -> None:
         """Add a row of the bucket to the dual variables."""
-        self._shift.apply(self._places.split(change[0]))
+        self._shift.apply(change[0])
 
 
 @dataclass(frozen=True)

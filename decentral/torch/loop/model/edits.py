@@ -1,6 +1,8 @@
 """Finds out which parameters the script has changed since the last step, from a few entries of each."""
 
 from dataclasses import dataclass
+from functools import reduce
+from itertools import accumulate, pairwise
 
 import torch
 from torch import Tensor
@@ -8,6 +10,7 @@ from torch import Tensor
 from decentral.torch import tensors
 from decentral.torch.loop.model.overlap import unguarded
 from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.rows import RowPlan
 from decentral.torch.views import Kept
 
 ENTRIES = 32
@@ -17,8 +20,8 @@ RECENT = 64
 """Every so many steps look for edits. One in the recent steps is a habit of the script, such as clamping."""
 NEVER = -(2**62)
 
-Views = dict[torch.device, tuple[list[str], list[int], list[Tensor]]]
-"""For each device, the names of its parameters, and the numbers and views of their compared entries."""
+Views = dict[torch.device, tuple[list[str], list[int], RowPlan]]
+"""For each device, the names of its parameters, the numbers of their compared entries, and where these lie."""
 
 
 @dataclass
@@ -42,7 +45,7 @@ class Edits:
     def _read(self) -> dict[torch.device, tuple[list[str], list[int], Tensor]]:
         with unguarded():
             by_device = self._views.get(list(self._parameters.exchanged.values()), self._make_views)
-        return {device: (names, lengths, torch.cat(views)) for device, (names, lengths, views) in by_device.items()}
+        return {device: (names, lengths, plan.read()) for device, (names, lengths, plan) in by_device.items()}
 
     def _make_views(self) -> Views:
         by_device: dict[torch.device, dict[str, Tensor]] = {}
@@ -50,10 +53,13 @@ class Edits:
             entries = _entries(p)
             if entries is not None:
                 by_device.setdefault(entries.device, {})[name] = entries
-        return {
-            device: (list(views), [view.numel() for view in views.values()], list(views.values()))
-            for device, views in by_device.items()
-        }
+        plans: Views = {}
+        for device, views in by_device.items():
+            lengths = [view.numel() for view in views.values()]
+            ranges = [slice(*ends) for ends in pairwise(accumulate(lengths, initial=0))]
+            dtype = reduce(torch.promote_types, [view.dtype for view in views.values()])
+            plans[device] = list(views), lengths, RowPlan(list(views.values()), ranges, dtype, device)
+        return plans
 
     def mark(self) -> None:
         """Take the present weights for those of the last step."""

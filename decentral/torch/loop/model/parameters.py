@@ -187,7 +187,7 @@ class ModelParameters:
 
     def thawed(self) -> list[str]:
         """Return the names of the parameters that are trainable now, but not exchanged yet."""
-        return [name for name, p in self.named.items() if p.requires_grad and name not in self.exchanged]
+        return [name for name, p in self.named.items() if name not in self.exchanged and p.requires_grad]
 
     def exchange_only(self, names: Iterable[str]) -> None:
         wanted = set(names)

@@ -14,7 +14,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
 from decentral.torch.loop.model.parameters import Exchanged
 from decentral.torch.loop.optimizer import optimizers
-from decentral.torch.loop.optimizer.dual import Dual, Rule, Shift
+from decentral.torch.loop.optimizer.dual import Dual, Rule
 from decentral.torch.loop.optimizer.optimizer_hooks import JOINED
 from decentral.torch.loop.optimizer.optimizers import Handle
 from decentral.torch.loop.optimizer.step_lengths import StepLengths
@@ -129,8 +129,9 @@ class Correction:
         groups = defaultdict(list)
         for dual in duals:
             p = dual.parameter.tensor
-            dual.progress.missed = max(dual.progress.missed, 0) + (p.grad is None)
-            if p.grad is not None or (dual.progress.uneven and p.requires_grad):
+            is_missing = p.grad is None
+            dual.progress.missed = max(dual.progress.missed, 0) + is_missing
+            if not is_missing or (dual.progress.uneven and p.requires_grad):
                 groups[handle.group_numbers[dual.parameter.key]].append(dual)
         self._corrected = list(groups.values())
         for group in self._corrected:
@@ -207,7 +208,7 @@ class Correction:
         """
         for _, dual in self.all():
             for span in dual.parameter.spans if in_momentum else ():
-                Shift([dual], [span]).apply([-dual.value[span.entries]])
+                dual.shift(span, -dual.value[span.entries])
             dual.value.zero_()
             if dual.handle is not None and not in_momentum:  # the step counts were replaced too
                 dual.handle.scalars.forget()

@@ -8,6 +8,7 @@ import torch
 from torch import Tensor
 
 from decentral.state import Array
+from decentral.torch import views
 from decentral.torch.loop.optimizer.sketch import LENGTH
 
 EPSILON = 1e-6
@@ -33,12 +34,9 @@ class Known:
 
 def can_clip(gradients: list[Tensor]) -> bool:
     """Return whether these are plain float32 tensors on one GPU. In another type, the factor would be rounded otherwise."""
-    kinds = {(type(g), g.layout, g.dtype, g.device) for g in gradients}
-    return (
-        bool(gradients)
-        and gradients[0].is_cuda
-        and kinds == {(Tensor, torch.strided, torch.float32, gradients[0].device)}
-    )
+    if not gradients or not gradients[0].is_cuda:
+        return False
+    return set(map(views.kind_of, gradients)) == {(Tensor, torch.strided, torch.float32, gradients[0].device)}
 
 
 def clip(gradients: list[Tensor], sketch: Tensor, max_norm: float, known: Known) -> Tensor:

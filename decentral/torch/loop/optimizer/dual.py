@@ -21,6 +21,7 @@ from decentral.torch import gpus, tensors, views
 from decentral.torch.loop.model.parameters import Exchanged, Span
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.optimizers import Handle, Moments
+from decentral.torch.rows import AddressTable, Places
 
 SILENT, UNEVEN = -1, -2
 """These values replace a count of missing gradients.
@@ -144,6 +145,10 @@ class Dual:
         differs = reported != own and SILENT not in (reported, own)
         self.progress.uneven |= reported == UNEVEN or differs
 
+    def shift(self, span: Span, change: torch.Tensor) -> None:
+        """Add to a range of the dual variable, and of the optimizer's momentum buffer."""
+        Shift([self], [span], [slice(0, span.size)], span.size).apply(change)
+
     def center(self, ranks: Ranks, counts: bool, share: float) -> None:
         """Subtract `share` times the sum of the dual variables of the ranks that pass `counts=True`.
 
@@ -151,7 +156,7 @@ class Dual:
         """
         for span in self.parameter.spans:
             value = self.value[span.entries]
-            Shift([self], [span]).apply([(-share * tensors.total(value * counts, ranks)).to(value)])
+            self.shift(span, (-share * tensors.total(value * counts, ranks)).to(value))
 
     def state_dict(self) -> dict[str, Any]:
         return self.tensors() | {"order": self.parameter.order, "progress": dict(vars(self.progress))}
@@ -185,25 +190,46 @@ def moments_of(duals: Sequence[Dual | None]) -> list[Moments]:
 
 
 class Shift:
-    """Adds changes to ranges of dual variables, and also to the optimizers' momentum buffers, which include them."""
+    """Adds a row of changes to ranges of dual variables, and also to the optimizers' momentum buffers, which include them.
 
-    def __init__(self, duals: list[Dual], spans: list[Span]):
+    Args:
+        spans, columns: Where each range lies in its dual variable, and in the row.
+    """
+
+    def __init__(self, duals: list[Dual], spans: list[Span], columns: list[slice], width: int):
         self._duals = duals
         self._values = [dual.value[span.entries] for dual, span in zip(duals, spans, strict=True)]
         self._homes = {value.device for value in self._values}
         self._ranges = [(dual.parameter, span) for dual, span in zip(duals, spans, strict=True)]
-        self._firsts = views.Kept[list[torch.Tensor | None]]()
+        self._columns = columns
+        self._places = Places(columns, width)
+        self._targets = views.Kept[tuple[list[torch.Tensor | None], AddressTable | None]]()
 
-    def apply(self, changes: list[torch.Tensor]) -> None:
-        if not changes:
+    def apply(self, row: torch.Tensor) -> None:
+        if not self._duals:
             return
-        if self._homes != {changes[0].device}:  # The changes are ranges of one row.
-            changes = [change.to(value.device) for change, value in zip(changes, self._values, strict=True)]
-        torch._foreach_add_(self._values, changes)
         every = moments_of(self._duals)
         firsts = [moments.first for moments in every]
-        vectors = self._firsts.get(firsts, lambda: _vectors(firsts, self._ranges))
+        vectors, table = self._targets.get(firsts, lambda: self._find_targets(firsts, row), write=True)
+        if table is not None:
+            table.add(row, [1.0] * len(firsts) + [moments.carry for moments in every if moments.first is not None])
+            return
+        changes = self._places.split(row)
+        if self._homes != {row.device}:
+            changes = [change.to(value.device) for change, value in zip(changes, self._values, strict=True)]
+        torch._foreach_add_(self._values, changes)
         _add(firsts, vectors, self._ranges, changes, [moments.carry for moments in every])
+
+    def _find_targets(
+        self, firsts: list[torch.Tensor | None], row: torch.Tensor
+    ) -> tuple[list[torch.Tensor | None], AddressTable | None]:
+        """Return the views of the momentum buffers, and the table of the dual variables followed by these views."""
+        vectors = _vectors(firsts, self._ranges)
+        viewed = {k: vector for k, vector in enumerate(vectors) if vector is not None}
+        if not row.is_cpu or len(viewed) < sum(first is not None for first in firsts):
+            return vectors, None
+        columns = self._columns + [self._columns[k] for k in viewed]
+        return vectors, AddressTable.suiting([*self._values, *viewed.values()], columns, row.dtype)
 
 
 Ranges = list[tuple[Exchanged, Span]]
@@ -310,8 +336,9 @@ class AdamRule(Rule):
         for dual, state, step in zip(duals, states, steps, strict=True):
             dual.progress.weight = beta2 * dual.progress.weight + 1 - beta2
             moment = state.get("exp_avg") if beta1 else None
-            alike[step, dual.parameter.gpu, dual.parameter.dtype].append((dual, moment))
-        for (step, gpu, _), pairs in alike.items():
+            if dual.parameter.size:
+                alike[step, dual.parameter.gpu, dual.parameter.dtype, moment is None].append((dual, moment))
+        for (step, gpu, *_), pairs in alike.items():
             unbias = 1 - beta1 ** (step + 1)
             with gpus.using(gpu):
                 _correct(pairs, passes.Numbers(beta1, beta2, unbias, ranks**-0.5, handle.sign(first.tensor), decay))
@@ -329,25 +356,27 @@ class AdamRule(Rule):
         return dual.factor * moments.scale, dual.factor / dual.progress.weight**0.5
 
 
-def _correct(pairs: list[tuple[Dual, torch.Tensor | None]], numbers: passes.Numbers) -> None:
-    """Correct the gradients of these dual variables and first moments. All that need no copy share one launch."""
+def _correct(pairs: list[tuple[Dual, Any]], numbers: passes.Numbers) -> None:
+    """Correct the gradients of these dual variables, which all have a first moment or all have None.
+
+    Those that need no copy share one launch.
+    """
+    duals, moments = zip(*pairs, strict=True)
+    parameters = [dual.parameter for dual in duals]
+    layout = [one.order for one in parameters], parameters[0].dtype, parameters[0].home
+    gradients = views.borrowed([one.tensor.grad for one in parameters], *layout)
+    weights: list[Array | None] = [dual.arrays[0] for dual in duals]  # They are not read without a decay.
+    if numbers.decay:
+        weights = views.borrowed([one.tensor for one in parameters], *layout)
+    firsts: list[Array | None] = [None] * len(duals)
+    if moments[0] is not None:
+        firsts = views.borrowed(moments, *layout)
     arrays: list[Array | None] = []
-    for dual, moment in pairs:
-        parameter = dual.parameter
-        if not parameter.size:
-            continue
-        value, mean_square = dual.arrays
-        layout = parameter.order, parameter.dtype, parameter.home
-        g = views.borrowed(parameter.tensor.grad, *layout)
-        x: Array | None = value  # It is not read without a decay.
-        if numbers.decay:
-            x = views.borrowed(parameter.tensor, *layout)
-        m = None
-        if moment is not None:
-            m = views.borrowed(moment, *layout)
+    for dual, moment, g, x, m in zip(duals, moments, gradients, weights, firsts, strict=True):
         if g is None or x is None or (m is None and moment is not None):
             _correct_through_copies(dual, moment, numbers)
         else:
+            value, mean_square = dual.arrays
             arrays += [g, x, value, m, mean_square]
     if arrays:
         passes.correct_all(numbers, *arrays)

@@ -89,9 +89,10 @@ def _fold_compiled(gradients: list[tuple[int, Tensor]]) -> Tensor:
 
 def _arrays(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Array]]:
     """Yield the chunks of gradients on the CPU, as arrays of float32."""
-    for start, gradient in gradients:
-        whole = views.borrowed(gradient, None, torch.float32, CPU) if type(gradient) is Tensor else None
-        if whole is None:
+    given = [gradient for _, gradient in gradients]
+    wholes = views.borrowed(given, [None] * len(given), torch.float32, CPU)
+    for (start, gradient), whole in zip(gradients, wholes, strict=True):
+        if whole is None or type(gradient) is not Tensor:
             yield from ((place, chunk.float().numpy()) for place, chunk in _chunks([(start, gradient)]))
         elif whole.size > tensors.CHUNK:
             for begin in range(0, whole.size, tensors.CHUNK):
