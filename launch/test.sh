@@ -25,7 +25,7 @@ record_option=--record-failures
 case $mode in
   "") stages="style format core core-ranks" ;;
   --quick) stages="style format core" ;;
-  --all) stages="style format mpis floors types manual numerics ranks layout slurm serial" ;;
+  --all) stages="style format mpis floors numerics types manual ranks layout slurm serial" ;;
   --stage)
     shift
     stages=${*:-}
