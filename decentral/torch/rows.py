@@ -55,7 +55,7 @@ class AddressTable:
     """Where short vectors lie in the CPU's memory and in a row, for the C kernels.
 
     PyTorch treats a list of tensors in one launch on a GPU, but one by one on a CPU. The table is valid only as long as
-    the vectors keep their addresses. So make one of a script's tensors inside `Kept.get`, with `write` if it writes them.
+    the vectors keep their addresses. A script may replace its tensors, so make a table for these inside `Kept.get`.
     """
 
     def __init__(self, vectors: Sequence[Tensor], ranges: Sequence[slice]):

@@ -16,7 +16,7 @@ from decentral.state import Array
 from decentral.torch import tensors
 
 PLAIN = frozenset((Tensor, torch.nn.Parameter))
-kind_of = attrgetter("__class__", "layout", "dtype", "device")
+form_of = attrgetter("__class__", "layout", "dtype", "device")
 _every: weakref.WeakSet[Kept[Any]] = weakref.WeakSet()
 
 
@@ -65,8 +65,8 @@ def borrowed(
     """
     plain = Tensor, torch.strided, dtype, device
     vectors = [
-        t if order is None and kind == plain and t.is_contiguous() else tensors.flat(t, order, dtype, device)
-        for t, order, kind in zip(given, orders, map(kind_of, given), strict=True)
+        t if order is None and form == plain and t.is_contiguous() else tensors.flat(t, order, dtype, device)
+        for t, order, form in zip(given, orders, map(form_of, given), strict=True)
     ]
     array_at = _arrays_by_address(dtype, device)
     return [None if vector is None else array_at(vector.data_ptr(), vector.nbytes) for vector in vectors]

@@ -36,7 +36,7 @@ def can_clip(gradients: list[Tensor]) -> bool:
     """Return whether these are plain float32 tensors on one GPU. In another type, the factor would be rounded otherwise."""
     if not gradients or not gradients[0].is_cuda:
         return False
-    return set(map(views.kind_of, gradients)) == {(Tensor, torch.strided, torch.float32, gradients[0].device)}
+    return set(map(views.form_of, gradients)) == {(Tensor, torch.strided, torch.float32, gradients[0].device)}
 
 
 def clip(gradients: list[Tensor], sketch: Tensor, max_norm: float, known: Known) -> Tensor:

@@ -98,7 +98,7 @@ class Scalars:
 
     def after_step(self) -> None:
         """Keep only the expected counts, because a compiled step does not update autograd's version counters."""
-        counted = {key: known for key, known in self._known.items() if key in self._counting and known.is_number}
+        counted = {key: known for key, known in self._known.items() if key in self._counting and not known.tensor.ndim}
         self.forget()
         self._known = counted
         by_device = defaultdict(list)
@@ -106,7 +106,7 @@ class Scalars:
             known.number += 1
             if known.version is not None:
                 known.version = known.tensor._version
-            by_device[known.device].append(known)
+            by_device[known.tensor.device].append(known)
         for alike in by_device.values():
             counts = gpus.Download(torch.stack([known.tensor for known in alike]))
             self._predictions.append(([known.number for known in alike], counts))
@@ -134,18 +134,15 @@ class Scalars:
                 by_device[value.device].append(value)
         self._known = {}
         self._predictions = []
-        for device, scalars in by_device.items():
+        for scalars in by_device.values():
             numbers = torch.cat([t.reshape(1) for t in scalars]).tolist()
             for t, number in zip(scalars, numbers, strict=True):
-                version = None if t.is_inference() else t._version
-                self._known[id(t)] = _Reading(t, str(device), not t.ndim, version, float(number))
+                self._known[id(t)] = _Reading(t, None if t.is_inference() else t._version, float(number))
 
 
 @dataclass(slots=True)
 class _Reading:
     tensor: torch.Tensor  # The reference keeps its id from being reused.
-    device: str
-    is_number: bool  # It has no dimension.
     version: int | None  # An inference tensor has none.
     number: float
 
